@@ -12,9 +12,9 @@ pub const DAY: Duration = Duration::from_secs(86_400);
 const MAX_INPUT_LEN: usize = 128;
 
 /// The seconds into which [`parse`] turns a month, and a year. The values are humantime's.
-const MONTH_S: u64 = 2_630_016;
+pub const MONTH_S: u64 = 2_630_016;
 /// The length of a year in seconds, which is slightly less than that of 12 months.
-pub(crate) const YEAR_S: u64 = 31_557_600;
+pub const YEAR_S: u64 = 31_557_600;
 
 /// The error returned by [`parse`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -149,11 +149,14 @@ def commands_are_completed_and_run(ann, bob):
     ann.composer.press("Enter")
     expect(ann.messages.last.locator("table")).to_contain_text("bob")
     ann.send("/token create")
-    expect(ann.messages.last).to_contain_text("Missing argument. Usage: /token create|delete")
+    expect(ann.messages.last).to_contain_text("usage: token create|delete")
     ann.composer.fill("")
     ann.send("/subcribe x")
-    expect(ann.messages.last).to_contain_text("Unknown command /subcribe")
-    ann.composer.fill("")
+    expect(ann.messages.last).to_contain_text("did you mean subscribe?")
+    for line, answer in ("/schedule later key=k 1h tea", "at"), ("/cancel channel=later key=k", re.compile("Done|cancel+ed")):
+        ann.send(line)
+        expect(ann.messages.last).to_contain_text(answer)
+    expect(ann.messages.last.locator(".error")).to_have_count(0)
 
 
 @step

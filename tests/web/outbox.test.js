@@ -6,6 +6,7 @@ import { setImmediate } from "node:timers/promises";
 import { ProtocolError } from "../../server/web/core/connection.js";
 import { idAt } from "../../server/web/core/ids.js";
 import { createKey, KEY_HEADER, Outbox } from "../../server/web/core/outbox.js";
+import { UNSAVED } from "../../server/web/lib/constants.js";
 import { fakeLocalStorage } from "./fake-storage.js";
 
 const failure = (code, message = code) => new ProtocolError({ code, message });
@@ -149,7 +150,7 @@ test("a refused retry does not hide that the first attempt has arrived", async (
 
 test("an unsaved message is retried under its key, and then reported as sent", async () => {
   const tab = openTab();
-  const unsaved = failure("storage", "the message has reached live subscribers, but …");
+  const unsaved = failure("storage", UNSAVED);
   hub.lostReply = unsaved;
   const saved = tab.send("saved");
   await wait(4);

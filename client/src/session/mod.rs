@@ -305,7 +305,7 @@ impl ClientSession {
             Incoming::Event(event::ServerEvent::Request(request)) => {
                 self.handle_request(request, &mut effects.lines)
             }
-            Incoming::Event(event::ServerEvent::Notice(notice)) if is_recoverable_gap(&notice) => {
+            Incoming::Event(event::ServerEvent::Notice(notice)) if notice.is_recoverable_gap() => {
                 if !self.router.backfill_all() {
                     self.emit(Event::Notice(notice));
                 }
@@ -616,14 +616,6 @@ impl ClientSession {
             event_queue.end(None);
         }
     }
-}
-
-/// Returns `true` for a `gap` notice about messages that did not reach the client, as opposed to
-/// messages that the history lacks. Only their texts tell the two kinds apart.
-fn is_recoverable_gap(notice: &Notice) -> bool {
-    let prefixes = ["messages from ", "no response from ", "live messages "];
-    let mut prefixes = prefixes.into_iter();
-    notice.code == "gap" && prefixes.any(|prefix| notice.message.starts_with(prefix))
 }
 
 /// Returns `true` if a command that has failed with `error` may succeed later.

@@ -2,7 +2,7 @@
 // views.
 
 /** @import { DeepReadonly } from "../lib/types.js" */
-/** @import { HubEvent } from "./protocol.js" */
+/** @import { HubEvent } from "./events.js" */
 /** @import { On, State } from "./store.js" */
 
 import { Attention } from "./attention.js";

@@ -4,10 +4,13 @@
 // subscription, and delivers what has not been received. An incomplete round is repeated. If
 // the servers could not reach each other at the time, the hub says how much further back to read.
 
+/** @import { Code } from "./protocol.js" */
 /** @import { Connection } from "./connection.js" */
 /** @import { Conversations, Hole } from "./conversations.js" */
-/** @import { ChannelMessageEvent, HistoryReply, HubEvent, StoredMessage } from "./protocol.js" */
+/** @import { ChannelMessageEvent, HubEvent, StoredMessage } from "./events.js" */
+/** @import { HistoryReply } from "./protocol.js" */
 
+import { CRASH_CAUSE, RECOVERABLE_GAPS } from "../lib/constants.js";
 import { DISCONNECTED, hasCode } from "./connection.js";
 import { isInHole } from "./conversations.js";
 import { idAt, isDurableId, LAST_ID, maxId, minId } from "./ids.js";
@@ -24,9 +27,8 @@ const MAX_RANGES = 100_000;
 const FIRST_PAGE_SIZE = 32;
 const MAX_PAGE_SIZE = 1000;
 const RETRY_DELAY_MS = 3000;
+/** @type {Code[]} */
 const TEMPORARY_ERRORS = ["storage", "timeout", "too-many", "rate-limited", "draining", "internal"];
-/** Matches the `gap` notices about messages that did not arrive, but that the history may have. */
-const RECOVERABLE_GAP = /^(messages from|no response from|live messages) /;
 
 /**
  * Whether a message is fetched if it was missed. Servers themselves fetch durable messages, which
@@ -79,8 +81,8 @@ export class Backfill {
   handleNotice(event) {
     if (event.event !== "notice" || event.code !== "gap") return false;
     // This warning is for programs. It follows a crash whether or not anything was lost.
-    if (event.message.includes("a server has crashed")) return true;
-    if (!RECOVERABLE_GAP.test(event.message)) return false;
+    if (event.message.endsWith(CRASH_CAUSE)) return true;
+    if (!RECOVERABLE_GAPS.some((prefix) => event.message.startsWith(prefix))) return false;
     this.#requested = "all";
     this.#resume();
     // A member of a group cannot tell which messages were its own, so it has to be warned.

@@ -1,7 +1,7 @@
 // Reloads data when the hub says that it has changed. See the `watch` command.
 
 /** @import { Connection } from "./connection.js" */
-/** @import { HubEvent } from "./protocol.js" */
+/** @import { HubEvent } from "./events.js" */
 
 /**
  * @typedef {"accounts" | "alerts" | "channels" | "clients" | "database" | "edits" | "monitors"

@@ -4,6 +4,7 @@
 /** @import { ReadonlyState } from "./app.js" */
 /** @import { ChannelInfo } from "./protocol.js" */
 
+import { MONTH_S, TEAM_HISTORY_BYTES, YEAR_S } from "../lib/constants.js";
 import { pluralize } from "../lib/format.js";
 import { hashNames } from "../lib/markdown.js";
 import { hasJoined } from "./conversations.js";
@@ -96,17 +97,17 @@ export function treeLevel(names, parent) {
 }
 
 /** The retention that the hub gives to a channel that a person creates. */
-export const TEAM_RETENTION = "forever/256.0MiB";
+export const TEAM_RETENTION = `forever/${(TEAM_HISTORY_BYTES / 2 ** 20).toFixed(1)}MiB`;
 
-/** In seconds and bytes. A month and a year are as long as the hub takes them to be. */
+/** In seconds and bytes. */
 const RETENTION_UNITS = new Map(
   Object.entries({
     s: 1,
     m: 60,
     h: 3600,
     day: 86_400,
-    month: 2_630_016,
-    year: 31_557_600,
+    month: MONTH_S,
+    year: YEAR_S,
     B: 1,
     KiB: 2 ** 10,
     MiB: 2 ** 20,

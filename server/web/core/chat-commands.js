@@ -1,11 +1,11 @@
 // The slash commands that the composer offers. The protocol's others run when typed in full.
 
-/** @import { AlertInfo, CommandSpec } from "./protocol.js" */
+/** @import { AlertInfo, HelpRow } from "./protocol.js" */
 
 import { singleLine } from "../lib/text.js";
 import { channelTitle } from "./names.js";
 
-/** @type {readonly CommandSpec[]} */
+/** @type {readonly HelpRow[]} */
 export const CHAT_COMMANDS = [
   { name: "ack", usage: "[ALERT]", description: "Acknowledge an alert" },
   { name: "join", usage: "CHANNEL", description: "Join a channel" },

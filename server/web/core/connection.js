@@ -2,11 +2,13 @@
 //
 // Detects dead connections with pings, and reconnects with exponential backoff.
 
-/** @import { Commands, ErrorBody, HubEvent, Op, Reply, Request } from "./protocol.js" */
+/** @import { HubEvent, Op, Reply, Request } from "./events.js" */
+/** @import { Code, Commands, ErrorInfo } from "./protocol.js" */
 
 import { formatBytes } from "../lib/format.js";
 import { diagnoseConnection } from "./http.js";
 
+/** @typedef {Omit<ErrorInfo, "code"> & { code: Code | typeof DISCONNECTED }} Failure */
 /**
  * @typedef {object} ConnectionStatus
  * @property {boolean} isOnline Whether the handshake has completed.
@@ -46,11 +48,12 @@ const TRANSIENT_CODES = ["storage", "timeout", "too-many", "rate-limited"];
 
 /** The client-side error code for a missing or lost connection. */
 export const DISCONNECTED = "disconnected";
+/** @type {Failure} */
 const CONNECTION_LOST = { code: DISCONNECTED, message: "connection lost before the hub replied" };
 
 /** An error reply from the hub, or a {@link DISCONNECTED} error. */
 export class ProtocolError extends Error {
-  /** @param {ErrorBody} body */
+  /** @param {Failure} body */
   constructor({ code, reason, setting, message, retry_ms }) {
     super(message);
     this.code = code;
@@ -61,11 +64,12 @@ export class ProtocolError extends Error {
 }
 
 /**
- * Whether a caught error is a {@link ProtocolError} with this code.
+ * Whether a caught error is a {@link ProtocolError} with one of these codes.
  * @param {unknown} error
- * @param {string} code
+ * @param {...Failure["code"]} codes
  */
-export const hasCode = (error, code) => error instanceof ProtocolError && error.code === code;
+export const hasCode = (error, ...codes) =>
+  error instanceof ProtocolError && codes.includes(error.code);
 
 export class Connection {
   /** @type {ConnectionStatus} */
@@ -190,11 +194,12 @@ export class Connection {
   /** Fails the command for whose size the hub or a proxy is closing, so that it is not sent again. */
   #rejectLargest() {
     const [largest] = [...this.#pending].sort(([, a], [, b]) => b.size - a.size);
+    /** @type {Failure} */
     const error = { code: "too-large", message: "the message is too large" };
     if (largest) this.#settle({ re: largest[0], error });
   }
 
-  /** @param {Reply} reply */
+  /** @param {Omit<Reply, "error"> & { error?: Failure }} reply */
   #settle({ re: id, ok, error }) {
     const command = this.#pending.get(id);
     this.#pending.delete(id);

@@ -5,8 +5,10 @@
 
 /** @import { MessageHeaders } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
-/** @import { ChannelMessageEvent, DirectMessageEvent, GroupOptions } from "./protocol.js" */
-/** @import { NotifyLevel, StoredMessage, WireMessage } from "./protocol.js" */
+/** @import { ChannelMessageEvent, DirectMessageEvent } from "./events.js" */
+/** @import { SubscribeArgs } from "./protocol.js" */
+/** @import { StoredMessage, WireMessage } from "./events.js" */
+/** @import { NotifyLevel } from "./protocol.js" */
 /** @import { Timeline } from "./timeline.js" */
 
 import { isObject, sanitize } from "../lib/sanitize.js";
@@ -103,7 +105,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
  *   replays the missed messages.
  * @property {Hole["notice"]} [gapNotice] The latest notice about missed messages.
- * @property {GroupOptions} [group] The consumer group that the subscription joins.
+ * @property {SubscribeArgs} [group] The consumer group that the subscription joins.
  * @property {number} [revision] Changes on the hub when a message is edited or deleted.
  * @property {string | null} [topic]
  * @property {string} [error] Why the hub rejected the subscription.
@@ -560,6 +562,7 @@ export class Conversations {
    * @returns {Message}
    */
   toMessage(wire, size) {
+    /** @type {WireMessage} */
     const message = this.#amendments.get(`${wire.channel} ${wire.id}`) ?? wire;
     const { id, from, at, channel, origin, seq, delivery, quiet } = message;
     const content = sanitize(message);

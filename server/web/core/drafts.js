@@ -2,7 +2,8 @@
 // I/O.
 
 /** @import { DeepReadonly } from "../lib/types.js" */
-/** @import { Content, WireMessage } from "./protocol.js" */
+/** @import { WireMessage } from "./events.js" */
+/** @import { Content } from "./events.js" */
 
 import { containsMarkdown } from "../lib/markdown.js";
 import { escapeCommand } from "./command-parser.js";

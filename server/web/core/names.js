@@ -5,6 +5,7 @@
 
 /** @import { ClientInfo } from "./protocol.js" */
 
+import { HUB_ALERTS } from "../lib/constants.js";
 import { singleLine } from "../lib/text.js";
 
 /** The program name that the web client sends in `hello`. */
@@ -13,7 +14,7 @@ export const CLIENT_NAME = "hubbub web";
 /** The name under which the hub appears, whichever of its parts has acted. */
 export const HUB_NAME = "Hubbub";
 /** The channel of the alerts that the hub opens about itself. */
-export const HEALTH_CHANNEL = "$sys.alerts";
+export const HEALTH_CHANNEL = HUB_ALERTS;
 /** The sender of the texts that the hub writes itself. */
 const HUB_SENDER = "$hub";
 /** The conversation in which the hub's notices to the user appear. */

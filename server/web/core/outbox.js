@@ -5,8 +5,9 @@
 // whether the message has arrived.
 
 /** @import { Connection } from "./connection.js" */
-/** @import { StoredMessage } from "./protocol.js" */
+/** @import { StoredMessage } from "./events.js" */
 
+import { UNSAVED } from "../lib/constants.js";
 import { errorMessage } from "../lib/format.js";
 import { DISCONNECTED, hasCode, ProtocolError } from "./connection.js";
 import { idAt, LAST_ID, minId } from "./ids.js";
@@ -62,8 +63,6 @@ const RETRY_DELAY_MS = 3000;
 /** Message IDs sort by time only approximately, so the history is read from a little earlier. */
 const HISTORY_MARGIN_MS = 60_000;
 const HISTORY_PAGE_SIZE = 1000;
-/** Matches the error for a message that was delivered, but that the database has not saved. */
-const UNSAVED = /^the message has reached live subscribers/;
 /** @type {Outcome} */
 const UNKNOWN = { status: "unknown", reason: "the connection was lost before the hub replied" };
 
@@ -71,8 +70,7 @@ const UNKNOWN = { status: "unknown", reason: "the connection was lost before the
  * Whether an error leaves open if the command has taken effect.
  * @param {unknown} error
  */
-const isInconclusive = (error) =>
-  [DISCONNECTED, "storage", "timeout"].some((code) => hasCode(error, code));
+const isInconclusive = (error) => hasCode(error, DISCONNECTED, "storage", "timeout");
 
 /**
  * Whether the hub might not recognize a retry. A schedule's key ends when the message is due.
@@ -242,7 +240,7 @@ export class Outbox {
       this.#settle(entry, { .../** @type {{ id?: string }} */ (reply), status: "sent" });
     } catch (error) {
       // Only a retry can notify the routes of a message that was not saved.
-      const isUnsaved = error instanceof ProtocolError && UNSAVED.test(error.message);
+      const isUnsaved = error instanceof ProtocolError && error.message === UNSAVED;
       if (isUnsaved) entry.unsaved = error.message;
       if (isInconclusive(error)) this.#retryLater(error);
       else this.#settle(entry, await this.#judgeRefusal(entry, errorMessage(error), repeat));

@@ -2,7 +2,8 @@
 
 /** @import { MessageHeaders } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
-/** @import { HistoryReply, StoredMessage } from "./protocol.js" */
+/** @import { StoredMessage } from "./events.js" */
+/** @import { HistoryReply } from "./protocol.js" */
 
 import { isObject, sanitize } from "../lib/sanitize.js";
 

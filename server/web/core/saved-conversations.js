@@ -3,7 +3,7 @@
 // Messages that the hub stores are never saved, so deleting one leaves no copy in the browser.
 
 /** @import { Conversation, Conversations } from "./conversations.js" */
-/** @import { WireMessage } from "./protocol.js" */
+/** @import { WireMessage } from "./events.js" */
 
 import { sortConversations } from "./conversations.js";
 import { kindOf } from "./names.js";

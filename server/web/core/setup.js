@@ -1,7 +1,8 @@
 // Derives the progress of the set-up checklist from what the hub has observed. Performs no I/O.
 
 /** @import { ReadonlyState } from "./app.js" */
-/** @import { ProviderInfo, StoredMessage } from "./protocol.js" */
+/** @import { StoredMessage } from "./events.js" */
+/** @import { ProviderInfo } from "./protocol.js" */
 
 import { colleagues } from "./people.js";
 

@@ -14,8 +14,10 @@
 /** @import { Draft } from "./drafts.js" */
 /** @import { AlertsView, PageName } from "./names.js" */
 /** @import { People } from "./people.js" */
-/** @import { ChannelInfo, ClientInfo, CommandSpec } from "./protocol.js" */
-/** @import { ContactInfo, Credentials, PageEvent, WireMessage } from "./protocol.js" */
+/** @import { ChannelInfo, ClientInfo, HelpRow } from "./protocol.js" */
+/** @import { WireMessage } from "./events.js" */
+/** @import { ContactInfo, PageEvent } from "./protocol.js" */
+/** @import { Credentials } from "./events.js" */
 /** @import { Preferences, Snapshot } from "./storage.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { SetupData } from "./setup.js" */
@@ -52,7 +54,7 @@ import { loadLogin, saveChanges } from "./storage.js";
  * @property {Search | null} search
  * @property {string | null} error The error that is displayed above the composer.
  * @property {Set<string>} bots The names of senders that appear to be automated.
- * @property {CommandSpec[]} commands
+ * @property {HelpRow[]} commands
  * @property {{ users: string[], services: string[] }} knownNames The connected clients and the
  *   services, for completion and the switcher.
  * @property {ChannelInfo[] | null} availableChannels The hub's channels.

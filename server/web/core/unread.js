@@ -7,6 +7,7 @@
 /** @import { Conversation, Message } from "./conversations.js" */
 /** @import { ConversationInfo } from "./protocol.js" */
 
+import { MAX_MENTION_SEARCH_BYTES, MAX_MENTIONS } from "../lib/constants.js";
 import { alertOf } from "./alerts.js";
 import { maxId } from "./ids.js";
 import { kindOf, nameOf } from "./names.js";
@@ -15,16 +16,14 @@ import { isInRange, messagesOf } from "./timeline.js";
 
 /** @typedef {Pick<ConversationInfo, "read" | "last" | "unread" | "mentions">} Counts */
 
-// These limits and patterns match shared/src/message/mentions.rs.
-const MAX_SEARCH_BYTES = 4096;
-const MAX_MENTIONS = 20;
+// These patterns match shared/src/message/mentions.rs.
 const STRUCTURED = /^(\{|\[[{["])/;
 const ADDRESSED = /^[\w.[\]{}^|-]+(?=:([ \n]|$))/;
 const TAGGED = /(?<![A-Za-z0-9])@([\w.[\]{}^|-]+)/g;
 
 const ENCODER = new TextEncoder();
-/** Measures how many characters fit in {@link MAX_SEARCH_BYTES}. */
-const SEARCH_BUFFER = new Uint8Array(MAX_SEARCH_BYTES);
+/** Measures how many characters fit in {@link MAX_MENTION_SEARCH_BYTES}. */
+const SEARCH_BUFFER = new Uint8Array(MAX_MENTION_SEARCH_BYTES);
 
 /**
  * Whether a payload has `@name` anywhere, or `name:` at its start.

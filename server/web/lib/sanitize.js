@@ -3,6 +3,7 @@
 // The hub forwards payloads and headers unchecked. `sanitize` converts them to bounded values of
 // known types before they enter the store, and drops invalid headers.
 
+import { MAX_JSON_DEPTH, MAX_TITLE_BYTES } from "./constants.js";
 import { formatBytes } from "./format.js";
 import { singleLine, truncate } from "./text.js";
 
@@ -54,10 +55,6 @@ import { singleLine, truncate } from "./text.js";
 
 /** Twice the longest text that the HTTP API accepts. */
 export const MAX_PAYLOAD_LENGTH = 64 * 1024;
-/** Matches the hub's limit for JSON. */
-const MAX_DEPTH = 32;
-/** Matches the HTTP API's limit. */
-const MAX_TITLE_LENGTH = 1024;
 /** Alerts from Kubernetes often have more than 20 labels. */
 const MAX_TAGS = 40;
 /** Enough for a label whose value is a host name or a path. */
@@ -109,7 +106,7 @@ const stringOrEmpty = (value) => (typeof value === "string" ? value : "");
  * @param {unknown} value
  * @returns {boolean}
  */
-const isTooDeep = (value, levels = MAX_DEPTH) =>
+const isTooDeep = (value, levels = MAX_JSON_DEPTH) =>
   isObject(value) &&
   (levels === 0 || Object.values(value).some((child) => isTooDeep(child, levels - 1)));
 
@@ -220,7 +217,7 @@ function parseAlert(header) {
     id: countOrZero(header("alert-id")),
     count: countOrZero(header("alert-count")),
     isDuplicate: header("alert-duplicate") === "true",
-    change: singleLine(header("alert-change"), MAX_TITLE_LENGTH),
+    change: singleLine(header("alert-change"), MAX_TITLE_BYTES),
   };
 }
 
@@ -273,7 +270,7 @@ export function sanitize({ from = "", data, headers }) {
   return {
     data: base64 ? describeBinary(base64, format) : sanitizePayload(data),
     headers: {
-      title: singleLine(header("title"), MAX_TITLE_LENGTH),
+      title: singleLine(header("title"), MAX_TITLE_BYTES),
       priority: PRIORITY_BY_NAME.get(header("priority").toLowerCase()) ?? Priority.DEFAULT,
       tags: header("tags")
         .split(",", MAX_TAGS)

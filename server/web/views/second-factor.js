@@ -1,7 +1,7 @@
 // The panel of the settings that turns the user's second factor on and off.
 
 /** @import { ViewContext } from "../core/app.js" */
-/** @import { PasswordUse, TotpSetup } from "../core/protocol.js" */
+/** @import { PasswordUse, TotpSetupReply } from "../core/protocol.js" */
 /** @import { Child, Props } from "../lib/tree.js" */
 /** @import { Dialog } from "./dialog.js" */
 
@@ -100,7 +100,7 @@ export function secondFactorPanel({ state, actions: { session, setup, admin } },
   }
 
   /**
-   * @param {TotpSetup} totp
+   * @param {TotpSetupReply} totp
    * @param {string[]} qrRows
    */
   function renderCodeForm({ secret, uri, password_uses: uses }, qrRows) {

@@ -9,6 +9,7 @@
 
 import { isAnonymous } from "../core/names.js";
 import { findPerson, HOW_TO_END_LOGIN, hasSessionToken } from "../core/people.js";
+import { MAX_DISPLAY_NAME_CHARS, MAX_NAME_BYTES, MIN_PASSWORD_BYTES } from "../lib/constants.js";
 import { $$, closeOnBackdropClick } from "../lib/dom.js";
 import { h } from "../lib/tree.js";
 import {
@@ -112,7 +113,7 @@ export class SettingsDialog {
       id: "own-name",
       defaultValue: draft.name,
       placeholder: name,
-      maxlength: person ? 64 : 32,
+      maxlength: person ? MAX_DISPLAY_NAME_CHARS : MAX_NAME_BYTES,
       autofocus: true,
       autocapitalize: person ? "words" : "none",
       autocomplete: person ? "name" : "nickname",
@@ -291,7 +292,7 @@ export class SettingsDialog {
           ...field,
           id: "new-password",
           autocomplete: "new-password",
-          minlength: 8,
+          minlength: MIN_PASSWORD_BYTES,
           placeholder: HINTS.settings.password,
         }),
         formError(task.error),

@@ -3,6 +3,7 @@
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Child, Props } from "../lib/tree.js" */
 
+import { MAX_DISPLAY_NAME_CHARS, MAX_NAME_BYTES, MIN_PASSWORD_BYTES } from "../lib/constants.js";
 import { $ } from "../lib/dom.js";
 import { formatList } from "../lib/format.js";
 import { searchForm, singleLine } from "../lib/text.js";
@@ -51,7 +52,7 @@ function renderAccountFields(draft) {
       ...bind(draft, "displayName"),
       oninput: onDisplayName,
       autocomplete: "name",
-      maxlength: 64,
+      maxlength: MAX_DISPLAY_NAME_CHARS,
     }),
     ...renderField("signup-name", "User name", HINTS.signup.name, {
       ...bind(draft, "name"),
@@ -59,7 +60,7 @@ function renderAccountFields(draft) {
       autocapitalize: "none",
       spellcheck: "false",
       required: true,
-      maxlength: 32,
+      maxlength: MAX_NAME_BYTES,
       pattern: NAME_PATTERN,
       title: HINTS.signup.nameRule,
     }),
@@ -68,7 +69,7 @@ function renderAccountFields(draft) {
       type: "password",
       autocomplete: "new-password",
       required: true,
-      minlength: 8,
+      minlength: MIN_PASSWORD_BYTES,
     }),
   ];
 }

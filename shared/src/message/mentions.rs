@@ -6,9 +6,9 @@ use crate::protocol::limits::MAX_NAME_BYTES;
 use smallvec::SmallVec;
 
 /// Only this many leading bytes of a payload are searched.
-const MAX_SEARCH_BYTES: usize = 4 << 10;
+pub const MAX_SEARCH_BYTES: usize = 4 << 10;
 /// The maximum number of names per message.
-const MAX_MENTIONS: usize = 20;
+pub const MAX_MENTIONS: usize = 20;
 
 /// Returns the case-folded words that are written as mentions. They need not name accounts.
 ///

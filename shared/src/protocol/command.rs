@@ -217,11 +217,14 @@ commands! {
         Write(Channel) + Scripts -> Published;
     Help "help" [] "[COMMAND|TOPIC|all]" "describe a command, or list commands"
         [opt("command", RestOfLine)] Public + Scripts -> Help, ReadOnly;
+    Parse "parse" [] "LINE…" "translate a command from text to JSON, without running it"
+        [req("line", RestOfLine)] Public + Scripts -> Parse, ReadOnly;
     Hello "hello" [] "" "set connection options and get the server's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly),
          opt("client", JsonOnly), opt("echo", JsonOnly), opt("heartbeat", JsonOnly),
          opt("follow", JsonOnly), opt("ids", JsonOnly), opt("direct", JsonOnly),
-         opt("ordered", JsonOnly), opt("code", JsonOnly)] Public + Scripts JsonOnly -> Hello, ConnectionScoped;
+         opt("ordered", JsonOnly), opt("code", JsonOnly), opt("tz", JsonOnly)]
+        Public + Scripts JsonOnly -> Hello, ConnectionScoped;
     Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name"
         [opt("name", Word)] Public + Scripts + RateLimitedIfSet -> Name, ConnectionScoped;
     Whoami "whoami" [] "" "show the details of your connection" [] Public + Scripts
@@ -311,9 +314,9 @@ commands! {
         "list your account's conversations with their unread counts"
         [opt("channel", Word), opt("markers", JsonOnly)]
         AnyPermission + Scripts + SharedDatabase -> Conversations, ReadOnly;
-    Conversation "conversation" [] "add|remove CHANNEL [notify=all|mentions|muted]"
+    Conversation "conversation" [] "add|remove CHANNEL [notify=all|mentions|muted|unmuted]"
         "add a channel or pattern to your account's conversations, set its notification level, or \
-         remove it"
+         remove it; unmuted restores the level from before it was muted"
         [req("action", Choice(&["add", "remove"])), req("channel", Word), opt("notify", Flag),
          opt("read", JsonOnly)] AnyPermission + Scripts + RateLimited -> Conversations | Done;
     MarkRead "read" [] "CHANNEL [MESSAGE_ID]"
@@ -430,12 +433,12 @@ commands! {
          escalation policy; the default is the last 30 days"
         [opt("policy", Word), opt("month", Flag), opt("from", Flag), opt("to", Flag), opt("tz", Flag)]
         AnyPermission + Scripts -> Report, ReadOnly;
-    Silence "silence" [] "CHANNEL TIME|off [from=TIME|hours=HOURS] [tz=ZONE] [REASON…]"
+    Silence "silence" [] "CHANNEL TIME|off [from=TIME|hours=HOURS] [tz=ZONE] [by=NAME] [REASON…]"
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected; from= plans a silence or, with off, cancels that one; with hours=, it recurs for \
-         TIME, which may be forever"
+         TIME, which may be forever; off lifts your own silence, or with by= that of somebody else"
         [req("channel", Word), opt("for", Word), opt("from", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("reason", RestOfLine), opt("dry_run", JsonOnly)]
+         opt("by", Flag), opt("reason", RestOfLine), opt("replace", JsonOnly), opt("dry_run", JsonOnly)]
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;
@@ -712,16 +715,25 @@ impl<'a> Command<'a> {
         }
     }
 
+    /// Returns an optional argument that is a string or, in JSON, also an integer.
+    pub fn word(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProtocolError> {
+        match self.value(name) {
+            Some(Value::Json(raw)) if raw.parse::<i64>().is_ok() => Ok(Some(Cow::Borrowed(raw))),
+            _ => self.text(name),
+        }
+    }
+
     /// Returns a required string argument, unescaped.
     pub fn required(&self, name: &str) -> Result<Cow<'a, str>, ProtocolError> {
         self.text(name)?.ok_or_else(|| self.missing_argument(name))
     }
 
-    /// Returns an optional non-negative integer argument.
+    /// Returns an optional non-negative integer argument. It may also be a string.
     pub fn number(&self, name: &str) -> Result<Option<u64>, ProtocolError> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text(raw) | Value::Json(raw)) => raw
+                .trim_matches('"')
                 .parse()
                 .map(Some)
                 .map_err(|_| self.invalid_argument(name, "a non-negative integer", raw)),

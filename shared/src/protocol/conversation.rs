@@ -22,6 +22,8 @@ pub enum NotifyLevel {
 impl NotifyLevel {
     /// The names of the levels, as used in commands and replies.
     pub const NAMES: [&'static str; 3] = ["all", "mentions", "muted"];
+    /// What a command gives in place of a level, to restore the one from before `muted`.
+    pub const UNMUTED: &'static str = "unmuted";
 
     /// Returns the level's name.
     pub fn as_str(self) -> &'static str {
@@ -84,6 +86,7 @@ pub struct ConversationsReply {
 /// A change to one of an account's conversations: the payload of the messages on
 /// [`ConversationsReply::changes`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "change", rename_all = "lowercase")]
 pub enum ConversationChange {
     /// The conversation was added, or its notification level was changed.
@@ -124,6 +127,7 @@ pub enum ConversationChange {
 
 /// A page for a person's open clients.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct PageEvent {
     /// The id of the alert's occurrence.
     pub alert_id: u64,

@@ -9,6 +9,7 @@ macro_rules! codes {
     ($($(#[doc = $doc:literal])* $variant:ident = $name:literal;)*) => {
         /// An error code, written in kebab-case on the wire.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
         pub enum Code {
             $($(#[doc = $doc])* #[serde(rename = $name)] $variant,)*
         }
@@ -106,6 +107,7 @@ pub enum FaultySetting {
 
 /// The cause of a [`Code::NotAllowed`] error, written in kebab-case on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum DenialReason {
@@ -128,6 +130,8 @@ pub enum DenialReason {
 
 /// An error sent to a client in response to a command, or as the reason for closing its connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "ErrorInfo"))]
 pub struct ProtocolError {
     /// The machine-readable error code.
     pub code: Code,

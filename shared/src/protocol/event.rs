@@ -272,6 +272,7 @@ fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
 
 /// A direct message from one client to another.
 #[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Direct {
     /// The sender's name.
     pub from: String,
@@ -302,6 +303,8 @@ pub struct StoredDirect {
 
 /// A request to a service.
 #[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(rename = "ServiceRequest"))]
 pub struct Request {
     /// The id to pass to `respond`.
     pub request_id: String,
@@ -315,6 +318,7 @@ pub struct Request {
 
 /// An informational notice from the server.
 #[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Notice {
     /// The kind of notice: `welcome`, `rename`, `gap`, `drain`, `deleted` or `access`.
     pub code: String,
@@ -336,6 +340,17 @@ pub struct Notice {
 impl Notice {
     /// The cause that ends a `gap` notice if a crash may have lost unacknowledged messages.
     pub const CRASH_CAUSE: &str = "a server has crashed, and had not acknowledged them";
+
+    /// How a `gap` notice starts if messages did not reach the client, as opposed to messages that
+    /// the history lacks.
+    pub const RECOVERABLE_GAPS: [&str; 3] =
+        ["messages from ", "no response from ", "live messages "];
+
+    /// Returns `true` for a `gap` notice about messages that the history may have.
+    pub fn is_recoverable_gap(&self) -> bool {
+        let mut prefixes = Notice::RECOVERABLE_GAPS.into_iter();
+        self.code == "gap" && prefixes.any(|prefix| self.message.starts_with(prefix))
+    }
 
     /// Returns `true` for the `gap` notice that follows a crash, whether or not anything was lost.
     pub fn is_crash_warning(&self) -> bool {

@@ -10,7 +10,8 @@ pub const BASICS: [Op; 8] = [
 /// The name and the commands of each topic. Every command belongs to one topic.
 #[rustfmt::skip]
 const TOPICS: [(&str, &[Op]); 8] = [
-    ("connection", &[Hello, Name, Whoami, Ip, Connected, Welcome, Clients, Whois, Watch, Quiet, Ping, Help, Close]),
+    ("connection", &[Hello, Name, Whoami, Ip, Connected, Welcome, Clients, Whois, Watch, Quiet, Ping, Help, Parse,
+        Close]),
     ("messages", &[Publish, Subscribe, Unsubscribe, Msg, History, Search, Channels, Lookup, Create, Topic, Delete, Who,
         Schedule, Schedules, Cancel]),
     ("chat", &[Edit, Redact, Conversations, Conversation, MarkRead, People, Profile, Private, Members]),

@@ -63,6 +63,7 @@ macro_rules! replies {
 
 replies! {
     Help(HelpReply),
+    Parse(ParseReply),
     Hello(Box<HelloReply>),
     Name(NameReply),
     Whoami(Box<ClientInfo>),
@@ -267,6 +268,16 @@ pub struct HelpReply {
     /// The names of the topics by which `help` can select commands.
     #[serde(default)]
     pub topics: Vec<String>,
+}
+
+/// The reply to `parse`: a command in the JSON protocol.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ParseReply {
+    /// The command's name. An alias is resolved.
+    pub op: String,
+    /// The arguments by their JSON keys. Each is a string, or an array of strings.
+    pub args: BTreeMap<String, serde_json::Value>,
 }
 
 /// The reply to `hello`.

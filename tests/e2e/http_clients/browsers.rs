@@ -2,7 +2,6 @@
 //! machine.
 
 use super::{PYTHON_ARGS, program, script, url, web_script};
-use hubbub_shared::protocol::command::{ArgKind, CommandSpec};
 use hubbub_tests::pebble::Pebble;
 use hubbub_tests::{Encoding, Hub, Network, Program, hub, port, wait};
 use std::path::Path;
@@ -338,34 +337,4 @@ fn web_client_unit_tests_pass() {
     node.arg("--test")
         .args(tests.filter(|path| path.extension().is_some_and(|extension| extension == "js")));
     Program::start(node).finish().ok();
-}
-
-/// The web client infers the positional arguments from `help`. If it takes a new option for one, a
-/// word such as a silence's reason is sent as that option.
-#[test]
-#[ignore = "system test"]
-fn web_client_takes_no_option_for_a_positional_argument() {
-    let hub = Hub::start();
-    let help = hub.operator().call("help").json()["commands"].to_string();
-    let script = "const { positionalNames } = await import(process.argv[1]);
-        for (const spec of JSON.parse(process.argv[2])) console.log(spec.name, ...positionalNames(spec));";
-    let mut node = program("node");
-    node.args(["--input-type=module", "--eval", script])
-        .arg(web_script("../../server/web/core/command-parser.js"))
-        .arg(help);
-    let finished = Program::start(node).finish();
-
-    assert!(finished.ok().contains("silence channel for reason\n"));
-    let mut mistaken = Vec::new();
-    for line in finished.ok().lines() {
-        let words = Vec::from_iter(line.split(' '));
-        for arg in CommandSpec::find(words[0]).unwrap().args {
-            if matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly)
-                && words[1..].contains(&arg.name)
-            {
-                mistaken.push((words[0], arg.name));
-            }
-        }
-    }
-    assert_eq!(mistaken, []);
 }

@@ -41,6 +41,7 @@ fn valid_arguments(command: &str) -> &'static str {
         "request" => "reverse abc",
         "serve" => "echo2 repeats its input",
         "reverse" => "abc",
+        "parse" => "cancel channel=ops key=k",
         "welcome" => "hello there",
         "quiet" => "off",
         _ => "",
@@ -525,4 +526,27 @@ fn subscription_service_and_header_limits_are_enforced() {
     let headers: serde_json::Map<_, _> = (0..65).map(|n| (format!("h{n}"), json!("v"))).collect();
     let publish = json!({"op": "publish", "channel": "ops", "data": 1, "headers": headers});
     assert_eq!(client.call_json(publish).code(), "too-many");
+}
+
+#[test]
+fn parsed_line_runs_as_a_json_command() {
+    let hub = Hub::start();
+    let mut client = hub.client(Encoding::Json);
+    let mut run = |line: &str| {
+        let parsed = client.call_json(json!({"op": "parse", "line": line}));
+        let mut command = parsed.json()["args"].clone();
+        command["op"] = parsed.json()["op"].clone();
+        client.call_json(command).json().clone()
+    };
+
+    run("schedule ops key=k 1h later");
+    run("cancel channel=ops key=k");
+    assert_eq!(run("list schedules")["schedules"], json!([]));
+
+    let joined = run(r#"join ops "living room""#);
+    assert_eq!(joined["channels"], json!(["ops", "living room"]));
+
+    run("pub builds 1");
+    run("pub builds 2");
+    assert_eq!(run("history builds 1")["messages"][0]["data"], "2");
 }

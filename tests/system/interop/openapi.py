@@ -154,6 +154,7 @@ def channels():
     command("create", channel="jobs", keep="2d", dry_run=True)
     assert query("topic", channel="jobs")["set_by"]
     assert query("lookup", name="home/door")["channel"] == "home.door"
+    assert query("parse", line="who ops")["args"] == {"channel": "ops"}
     with open_tcp(b"name bob\nsubscribe jobs group=workers ack=on\nping\n", b"pong"):
         command("publish", channel="jobs", data={"n": 1}, headers={"a": "b"}, reply="answers")
         command("msg", to="bob", data="hi")

@@ -100,6 +100,7 @@ fn dispatch(call: Call<'_>) -> Result<Outcome> {
             format!("{} must be handled by the protocol", spec.name),
         )),
         Op::Help => server::help(call),
+        Op::Parse => server::parse(call),
         Op::Name => clients::name(call),
         Op::Whoami => clients::whoami(call),
         Op::Ip => clients::ip(call),

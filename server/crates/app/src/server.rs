@@ -3,12 +3,16 @@
 use super::context::{Call, Outcome, OwnedCall, Result, Server, reply_done};
 use hubbub_broker::quota::memory;
 use hubbub_broker::{Now, Principal};
-use hubbub_shared::protocol::command::{COMMANDS, CommandSpec, Encodings, two_word_aliases};
+use hubbub_shared::encoding::text;
+use hubbub_shared::protocol::command::{
+    ArgKind, COMMANDS, CommandSpec, Encodings, two_word_aliases,
+};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::help::{BASICS, find_topic, topic_names};
 use hubbub_shared::protocol::reply::{
-    CommandHelp, HelpReply, PongReply, Reply, ServersReply, StatsReply,
+    CommandHelp, HelpReply, ParseReply, PongReply, Reply, ServersReply, StatsReply,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +59,23 @@ pub(super) fn help(call: Call<'_>) -> Result<Outcome> {
         commands,
         topics: topic_names(),
     })))
+}
+
+/// Translates a line of the text protocol into the name and the arguments of a JSON command, so that
+/// a JSON client needs no parser of its own for what its user types.
+pub(super) fn parse(call: Call<'_>) -> Result<Outcome> {
+    let line = call.command.required("line")?;
+    let command = text::parse(&line)?;
+    let mut args = BTreeMap::new();
+    for arg in command.spec.args.iter().filter(|arg| command.has(arg.name)) {
+        let value = match arg.kind {
+            ArgKind::Words => command.words(arg.name)?.into(),
+            _ => command.required(arg.name)?.into(),
+        };
+        args.insert(arg.name.to_owned(), value);
+    }
+    let op = command.spec.name.to_owned();
+    Ok(Outcome::Reply(Reply::Parse(ParseReply { op, args })))
 }
 
 fn full_help(spec: &CommandSpec) -> CommandHelp {

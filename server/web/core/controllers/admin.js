@@ -3,8 +3,9 @@
 
 /** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
-/** @import { AccessArgs, AccessInfo, AccountArgs, BanArgs, ChannelInfo } from "../protocol.js" */
-/** @import { ClientInfo, Request, Rule, ServerInfo, TokenArgs } from "../protocol.js" */
+/** @import { AccessArgs, AccessReply, AccountArgs, BanArgs, ChannelInfo } from "../protocol.js" */
+/** @import { Request } from "../events.js" */
+/** @import { AllowArgs, ClientInfo, ServerInfo, TokenArgs } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { DeliveryController } from "./delivery.js" */
 /** @import { PeopleController } from "./people.js" */
@@ -26,7 +27,7 @@ import { isOwnAccount } from "../people.js";
  * @property {string} paging `ok`, or the reason why the hub cannot page.
  */
 /** @typedef {{ isLoaded: boolean, error?: string }} Progress `error` is that of the last poll. */
-/** @typedef {{ access: Required<AccessInfo> & Progress, load: Load & Progress }} AdminData */
+/** @typedef {{ access: Required<AccessReply> & Progress, load: Load & Progress }} AdminData */
 
 /** @returns {AdminData} */
 export const createAdminData = () => ({
@@ -155,7 +156,7 @@ export class AdminController {
     ]);
     const own = access.accounts?.find(({ name }) => isOwnAccount(state, name));
     if (own) state.isAdmin = own.role === "admin";
-    return { accounts: [], tokens: [], rules: [], bans: [], ...access };
+    return { bans: [], ...access };
   }
 
   /** @returns {Promise<Load>} */
@@ -253,14 +254,14 @@ export class AdminController {
     await this.#execute("totp", { account, action: "off" });
   }
 
-  /** @param {Partial<Rule>} rule */
+  /** @param {AllowArgs} rule */
   async setRule(rule) {
     await this.#execute("allow", rule);
   }
 
   /**
    * Evaluates the ACL for an account, permission and channel.
-   * @param {Required<AccessArgs>} args
+   * @param {AccessArgs} args
    */
   checkAccess(args) {
     return this.#connection.request("access", args);

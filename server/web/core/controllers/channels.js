@@ -5,7 +5,7 @@
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { MembersReply } from "../protocol.js" */
-/** @import { HubEvent } from "../protocol.js" */
+/** @import { HubEvent } from "../events.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
 
@@ -266,7 +266,7 @@ export class ChannelController {
       .request("members", { channel: channelArgument(key) })
       .then(
         (reply) => reply.private && !this.#isMember(reply),
-        (error) => hasCode(error, "not-allowed") || hasCode(error, "not-found"),
+        (error) => hasCode(error, "not-allowed") || hasCode(error, "no-such-channel"),
       );
     if (isRemoved)
       this.#store.setError(`You were removed from the private channel ${nameOf(key)}.`);

@@ -5,12 +5,15 @@
 /** @import { KnownAlert } from "../alerts.js" */
 /** @import { Outcome } from "../responses.js" */
 /** @import { Connection } from "../connection.js" */
-/** @import { AlertArgs, AlertInfo, ContactInfo, CoverageProblem, HubEvent } from "../protocol.js" */
-/** @import { MonitorArgs, MonitorInfo, PageEvent, PolicyInfo, Request } from "../protocol.js" */
-/** @import { Commands, ReportPeriod } from "../protocol.js" */
+/** @import { HubEvent } from "../events.js" */
+/** @import { AlertArgs, AlertInfo, ContactInfo, CoverageProblem } from "../protocol.js" */
+/** @import { Request } from "../events.js" */
+/** @import { MonitorArgs, MonitorInfo, PageEvent, PolicyInfo } from "../protocol.js" */
+/** @import { Commands, ReportArgs } from "../protocol.js" */
 /** @import { RotationInfo, RouteArgs, RouteInfo, SilenceArgs, SilenceInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
+import { MAX_ALERTS } from "../../lib/constants.js";
 import { errorMessage, formatNumber } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { alertOf, hasAllOwnOpen, rememberAlert } from "../alerts.js";
@@ -20,6 +23,7 @@ import { describeOutcome } from "../responses.js";
 import { localZone } from "../schedules.js";
 import { AlertListController, fetchAlertPages } from "./alert-list.js";
 
+/** @typedef {Omit<PageEvent, "key" | "more">} Page */
 /**
  * The last reply to a list command.
  * @template T
@@ -53,7 +57,7 @@ import { AlertListController, fetchAlertPages } from "./alert-list.js";
  * @property {Listing<ContactInfo>} othersContacts For an admin: those of the person in the URL, or
  *   else everybody's.
  * @property {string[]} contactKinds The kinds of contact method that are set up on this hub.
- * @property {PageEvent[]} pages The pages of the user whose alerts are still open, worst first. One
+ * @property {Page[]} pages The pages of the user whose alerts are still open, worst first. One
  *   that another has only counted lacks its channel until the next reload.
  * @property {Outcome | null} outcome What the user's last response has done, unless that is obvious.
  */
@@ -75,8 +79,6 @@ const PROGRESS_STEP = 50;
 /** The longest pause for the hub's rate limit that a response accepts. */
 const MAX_RATE_LIMIT_PAUSE_MS = 60_000;
 
-/** The hub's limit on unresolved alerts. */
-const MAX_PAGES = 20_000;
 /** How many pages a reload checks, with one request each. */
 const MAX_PAGE_CHECKS = 20;
 
@@ -89,7 +91,7 @@ const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
 
 /**
  * @param {AlertInfo} alert
- * @returns {PageEvent}
+ * @returns {Page}
  */
 const pageOf = ({ id, channel, title, text, priority }) => ({
   alert_id: id,
@@ -99,8 +101,8 @@ const pageOf = ({ id, channel, title, text, priority }) => ({
 });
 
 /**
- * @param {PageEvent} a
- * @param {PageEvent} b
+ * @param {Page} a
+ * @param {Page} b
  */
 const worstFirst = (a, b) => b.priority - a.priority;
 
@@ -279,7 +281,7 @@ export class DeliveryController {
     this.#store.emit("change");
   }
 
-  /** @param {PageEvent} page */
+  /** @param {Page} page */
   #addPage(page) {
     const { delivery } = this.#store.state;
     const others = delivery.pages.filter(({ alert_id }) => alert_id !== page.alert_id);
@@ -287,7 +289,7 @@ export class DeliveryController {
     const counted = (page.more_ids ?? [])
       .filter((id) => !known.has(id))
       .map((id) => ({ alert_id: id, channel: "", summary: "Loading…", priority: 0 }));
-    delivery.pages = [...others, page, ...counted].sort(worstFirst).slice(0, MAX_PAGES);
+    delivery.pages = [...others, page, ...counted].sort(worstFirst).slice(0, MAX_ALERTS);
     this.#refreshSoon();
   }
 
@@ -498,7 +500,7 @@ export class DeliveryController {
 
   /**
    * Returns the report of a period, whose days are those of the browser's time zone.
-   * @param {ReportPeriod} period
+   * @param {ReportArgs} period
    */
   fetchReport(period) {
     return this.#connection.request("report", { ...period, tz: localZone() });
@@ -647,10 +649,10 @@ export class DeliveryController {
   /** Fetches the unresolved alerts, and ends the pages that no longer need an acknowledgment. */
   async #loadAlerts() {
     const { delivery } = this.#store.state;
-    /** @type {Set<PageEvent>} */
+    /** @type {Set<Page>} */
     const ended = new Set();
     /**
-     * @param {PageEvent} page
+     * @param {Page} page
      * @param {AlertInfo | undefined} alert
      */
     const updatePage = (page, alert) => {

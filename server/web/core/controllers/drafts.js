@@ -5,7 +5,7 @@
 
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Draft } from "../drafts.js" */
-/** @import { WireMessage } from "../protocol.js" */
+/** @import { WireMessage } from "../events.js" */
 /** @import { Store } from "../store.js" */
 
 import { containsSecret } from "../command-parser.js";

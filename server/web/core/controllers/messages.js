@@ -2,7 +2,7 @@
 
 /** @import { Connection } from "../connection.js" */
 /** @import { Arrival, Message } from "../conversations.js" */
-/** @import { AmendedEvent, HubEvent } from "../protocol.js" */
+/** @import { AmendedEvent, HubEvent } from "../events.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
 /** @import { SyncController } from "./sync.js" */

@@ -2,7 +2,8 @@
 // `dry_run`, a command only returns what would happen.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { ContactArgs, PolicyArgs, ProviderArgs, Request, RotationArgs } from "../protocol.js" */
+/** @import { Request } from "../events.js" */
+/** @import { ContactArgs, PolicyArgs, ProviderArgs, RotationArgs } from "../protocol.js" */
 /** @import { DeliveryController } from "./delivery.js" */
 
 const HEAD_START_S = 15 * 60;

@@ -1,7 +1,7 @@
 // Gives a script a token for one channel, and waits for its first message.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { ChannelMessageEvent, HubEvent } from "../protocol.js" */
+/** @import { ChannelMessageEvent, HubEvent } from "../events.js" */
 /** @import { Store } from "../store.js" */
 /** @import { SyncController } from "./sync.js" */
 

@@ -3,7 +3,7 @@
 /** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Message } from "../conversations.js" */
-/** @import { StoredMessage } from "../protocol.js" */
+/** @import { StoredMessage } from "../events.js" */
 /** @import { Store } from "../store.js" */
 
 import { errorMessage } from "../../lib/format.js";

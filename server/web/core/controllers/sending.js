@@ -5,7 +5,7 @@
 /** @import { Conversation } from "../conversations.js" */
 /** @import { Draft, DraftFile } from "../drafts.js" */
 /** @import { Outcome, UnsentMessage } from "../outbox.js" */
-/** @import { Content } from "../protocol.js" */
+/** @import { Content } from "../events.js" */
 /** @import { Store } from "../store.js" */
 /** @import { DraftController } from "./drafts.js" */
 /** @import { Loaders, NavigationController } from "./navigation.js" */

@@ -7,7 +7,9 @@
 // after an expiry, the drafts and the unsent messages wait for the same account's next login.
 
 /** @import { Connection } from "../connection.js" */
-/** @import { Commands, Credentials, HubEvent, Request } from "../protocol.js" */
+/** @import { HubEvent, Request } from "../events.js" */
+/** @import { Commands } from "../protocol.js" */
+/** @import { Credentials } from "../events.js" */
 /** @import { Preferences } from "../storage.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */

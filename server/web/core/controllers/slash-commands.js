@@ -2,7 +2,7 @@
 
 /** @import { Connection } from "../connection.js" */
 /** @import { CommandOutput } from "../conversations.js" */
-/** @import { Commands, Credentials, SubscribeArgs } from "../protocol.js" */
+/** @import { Commands, LoginArgs } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { DeliveryController } from "./delivery.js" */
 /** @import { DraftController } from "./drafts.js" */
@@ -11,7 +11,7 @@
 
 import { errorMessage } from "../../lib/format.js";
 import { CHAT_COMMANDS, chooseAlert } from "../chat-commands.js";
-import { describeMissingArgument, findSpec, parseCommand, unquote } from "../command-parser.js";
+import { findSpec, unquote, withCurrentChannel } from "../command-parser.js";
 import { hasCode } from "../connection.js";
 import { channelArgument, channelKey, invitationUrl, kindOf } from "../names.js";
 import { describeOutcome } from "../responses.js";
@@ -200,7 +200,7 @@ export class SlashCommandController {
     const { navigation, session, subscriptions } = this.#controllers;
     const { commands, current } = this.#store.state;
     const channel = kindOf(current.key) === "channel" ? channelArgument(current.key) : undefined;
-    const { op, args, spec } = parseCommand(line, commands, channel);
+    const { op, args } = await this.#parse(withCurrentChannel(line.trimEnd(), commands, channel));
 
     const page = PAGE_BY_COMMAND.get(op);
     if (page && !Object.keys(args).length) return navigation.navigate(page);
@@ -208,7 +208,13 @@ export class SlashCommandController {
     // These commands also change the client's state, so they cannot simply be forwarded.
     if (op === "subscribe") return this.#subscribe(args);
     if (op === "watch") throw new Error("This page already watches for changes.");
-    if (op === "login") return session.logIn(/** @type {Credentials} */ (args));
+    if (op === "login") {
+      // The first argument is a token, unless a password follows.
+      const { token, password } = /** @type {LoginArgs} */ (args);
+      return session.logIn(
+        password ? { name: String(token), password } : { token: String(token ?? "") },
+      );
+    }
     if (op === "unsubscribe") {
       const channels = Array.isArray(args.channels) ? args.channels : [current.key];
       for (const name of channels) navigation.leave(toKey(name));
@@ -217,10 +223,7 @@ export class SlashCommandController {
 
     // `/welcome` without text clears the away message. Its alias `/motd` never clears it.
     if (op === "welcome" && !text && verb !== "motd") args.text = "";
-    const result = await this.#connection.requestUntyped(op, args).catch((error) => {
-      const usage = hasCode(error, "bad-argument") && describeMissingArgument(spec, args);
-      throw usage ? new Error(usage) : error;
-    });
+    const result = await this.#connection.requestUntyped(op, args);
     if (op === "name" && args.name) {
       session.setName(/** @type {Commands["name"]["result"]} */ (result).name);
     } else {
@@ -230,8 +233,24 @@ export class SlashCommandController {
     if (COVERAGE_COMMANDS.includes(op)) this.#controllers.delivery.refresh({ isComplete: true });
   }
 
-  /** @param {SubscribeArgs} args */
-  async #subscribe({ channels = [], since, ...group }) {
+  /**
+   * Has the hub translate a line into a JSON command.
+   * @param {string} line
+   */
+  async #parse(line) {
+    try {
+      return await this.#connection.request("parse", { line });
+    } catch (error) {
+      if (!hasCode(error, "bad-command")) throw error;
+      throw new Error(`${errorMessage(error)}\nTo start a message with a slash, type //.`);
+    }
+  }
+
+  /** @param {{ channels?: string[], since?: string, ack?: string }} args */
+  async #subscribe({ channels = [], since, ...options }) {
+    const { ack, ...others } = options;
+    // Other code tests whether `ack` is set.
+    const group = ack === "off" || ack === "false" ? others : options;
     const { navigation, sync } = this.#controllers;
     for (const channel of channels) {
       const conversation = this.#store.conversations.getOrCreate(

@@ -3,7 +3,8 @@
 /** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
-/** @import { ClientInfo, Request } from "../protocol.js" */
+/** @import { Request } from "../events.js" */
+/** @import { ClientInfo } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 
 import { errorMessage } from "../../lib/format.js";

@@ -7,8 +7,10 @@
 /** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
-/** @import { ConversationChange, ConversationInfo, HubEvent } from "../protocol.js" */
-/** @import { NoticeEvent, NotifyLevel, Request } from "../protocol.js" */
+/** @import { HubEvent } from "../events.js" */
+/** @import { ConversationChange, ConversationInfo } from "../protocol.js" */
+/** @import { NoticeEvent, Request } from "../events.js" */
+/** @import { NotifyLevel } from "../protocol.js" */
 /** @import { Store } from "../store.js" */
 /** @import { SubscribeResult, SubscriptionController } from "./subscriptions.js" */
 
@@ -318,7 +320,8 @@ export class SyncController {
    * Returns whether the notice needs no other handling.
    * @param {NoticeEvent} notice
    */
-  #handleNotice({ code, channel = "", message }) {
+  #handleNotice({ code, channel: subject, message }) {
+    const channel = subject ?? "";
     const { conversations } = this.#store;
     const named = conversations.get(channelKey(channel));
     if (code === "access" && named && !named.group) this.#denied.add(named);

@@ -9,6 +9,7 @@
 import { adminUrl, channelTitle, contactsUrl } from "../../core/names.js";
 import { displayName, findPerson, foldName, fullName, isOwnAccount } from "../../core/people.js";
 import { isNewHub } from "../../core/setup.js";
+import { MIN_PASSWORD_BYTES } from "../../lib/constants.js";
 import {
   capitalize,
   formatList,
@@ -57,7 +58,7 @@ const NEW_PASSWORD = {
   type: "password",
   autocomplete: "new-password",
   required: true,
-  minlength: 8,
+  minlength: MIN_PASSWORD_BYTES,
 };
 
 /** @param {string} role */

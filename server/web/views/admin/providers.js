@@ -1,7 +1,7 @@
 // The services through which the hub sends mail and reaches phones.
 
 /** @import { ViewContext } from "../../core/app.js" */
-/** @import { ProviderInfo } from "../../core/protocol.js" */
+/** @import { ProviderArgs, ProviderInfo } from "../../core/protocol.js" */
 /** @import { Child } from "../../lib/tree.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
@@ -29,7 +29,7 @@ import { TargetFields } from "../delivery/pickers.js";
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, renderTestResults, Task } from "../requests.js";
 
-/** @typedef {ProviderInfo["kind"]} Kind */
+/** @typedef {NonNullable<ProviderArgs["kind"]>} Kind */
 /** @typedef {"server" | "security" | "user" | "key" | "secret" | "from" | "to"} Field */
 /** @typedef {Record<Field, string>} Draft */
 /** @typedef {{ label: string, pattern?: RegExp, advice?: string }} FieldSpec */

@@ -1,7 +1,7 @@
 // The access rules, a check of what they allow, and the bans.
 
 /** @import { ReadonlyState } from "../../core/app.js" */
-/** @import { Ban, Rule } from "../../core/protocol.js" */
+/** @import { BanInfo, RuleInfo } from "../../core/protocol.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
@@ -103,7 +103,7 @@ export class PermissionFields {
     this.#picker = new Picker(redraw);
   }
 
-  /** @param {Readonly<Rule>} rule */
+  /** @param {Readonly<RuleInfo>} rule */
   fill({ subject, access }) {
     const { kind, name } = parseSubject(subject);
     return Object.assign(this, { kind, [kind]: name, access });
@@ -154,7 +154,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
 
   /**
    * @param {"add" | "edit" | "check"} mode
-   * @param {Readonly<Rule>} [rule]
+   * @param {Readonly<RuleInfo>} [rule]
    */
   function open(mode, rule) {
     const fields = new PermissionFields(redraw);
@@ -205,7 +205,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
     );
   }
 
-  /** @param {Readonly<Rule>} rule */
+  /** @param {Readonly<RuleInfo>} rule */
   function describe(rule) {
     const { who, subject, access, by, warning } = rule;
     const key = `${who} ${subject}`;
@@ -251,7 +251,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
 /** @type {Section} */
 export function bansSection({ state, actions: { admin } }) {
   const table = new Table("bans", ["Reason", "Until", "Set by"]);
-  /** @param {Readonly<Ban>} ban */
+  /** @param {Readonly<BanInfo>} ban */
   const describe = ({ target, reason, until, by }) => ({
     key: target,
     name: target,

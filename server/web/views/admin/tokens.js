@@ -225,7 +225,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           permissions ? renderLines(permissions) : soft("Same as the account"),
           renderWarning(info.warning),
         ),
-        soft(capitalize(formatRelative(created_at))),
+        soft(created_at && capitalize(formatRelative(created_at))),
         soft(
           used_at ? capitalize(formatRelative(used_at)) : "Never",
           used_from && h("span", { class: "address" }, ` from ${used_from}`),

@@ -2,7 +2,8 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 /** @import { Script } from "../../core/controllers/scripts.js" */
-/** @import { ChannelMessageEvent, MembersReply } from "../../core/protocol.js" */
+/** @import { ChannelMessageEvent } from "../../core/events.js" */
+/** @import { MembersReply } from "../../core/protocol.js" */
 /** @import { Options } from "../controls.js" */
 
 import { adminUrl } from "../../core/names.js";

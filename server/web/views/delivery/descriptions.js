@@ -1,7 +1,7 @@
 // The wording for alerts, deliveries, monitors, policies and their coverage. Needs no DOM.
 
 /** @import { HasPeople } from "../../core/people.js" */
-/** @import { AlertEvent, AlertInfo, Conditions, ContactInfo, CoverageProblem } from "../../core/protocol.js" */
+/** @import { AlertEvent, AlertInfo, ContactInfo, CoverageProblem } from "../../core/protocol.js" */
 /** @import { DeliveryInfo, MonitorInfo, Obstacle, PolicyInfo } from "../../core/protocol.js" */
 /** @import { StepInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
@@ -9,6 +9,7 @@
 import { channelTitle, HEALTH_CHANNEL } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, localZone, parseSimpleCron } from "../../core/schedules.js";
+import { MONTH_S, YEAR_S } from "../../lib/constants.js";
 import {
   capitalize,
   formatDateTime,
@@ -95,6 +96,7 @@ const OBSTACLES = {
   "below-priority": "is paged only for higher priorities",
   "quiet-hours": "has quiet hours",
   failing: "cannot be reached, because deliveries fail",
+  silenced: "is silenced",
 };
 
 const LOWEST_PRIORITIES = [
@@ -215,7 +217,7 @@ export const describeHours = (hours, tz) =>
 
 /**
  * Describes when a route, a contact method or a policy applies: "Any priority, at all hours".
- * @param {Readonly<Conditions>} conditions
+ * @param {Readonly<Pick<PolicyInfo, "priority" | "hours" | "tz">>} conditions
  */
 export function describeConditions({ priority = 1, hours, tz }) {
   const level = describePriority(priority).replace(/^\w+/, "$& priority");
@@ -247,10 +249,6 @@ export function describeRepeat({ repeat_s, ack_timeout_s }) {
   const timeout = ack_timeout_s ? ` An acknowledgment lasts ${formatInterval(ack_timeout_s)}.` : "";
   return `Pages repeat every ${interval} until acknowledged.${timeout}`;
 }
-
-/** The length of a shift that stands for a calendar month, in seconds. */
-export const MONTH_S = 2_630_016;
-const YEAR_S = 31_557_600;
 
 /**
  * Returns the number of calendar months that the length of a shift stands for, or else 0.

@@ -19,6 +19,7 @@ import { kindOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { fieldsOf, latestValues, mainField } from "../../core/readings.js";
 import { localZone, parseSimpleCron, simpleCron } from "../../core/schedules.js";
+import { MAX_CONDITIONS } from "../../lib/constants.js";
 import { formatInterval, formatList, formatMoment, pluralize } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 import {
@@ -56,8 +57,6 @@ const INTERVAL_MINUTES = [1, 5, 10, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const CHECK_MINUTES = [0.5, 1, 5, 15, 60, 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
 const DELAY_MINUTES = [0, 1, 2, 5, 10, 20, 30, 60, 360, 1440];
-/** The hub's limit. */
-const MAX_CONDITIONS = 10;
 /** How many of the latest messages the fields are taken from. */
 const SAMPLE_SIZE = 200;
 /** The pause in typing after which the verdict is requested. The hub limits the rate of dry runs. */

@@ -7,6 +7,7 @@
 
 import { displayName } from "../../core/people.js";
 import { DAYS, hoursArguments, localZone, parseHours } from "../../core/schedules.js";
+import { MONTH_S } from "../../lib/constants.js";
 import { capitalize, formatMoment, formatPeriod } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 import {
@@ -28,13 +29,7 @@ import {
 } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, Task } from "../requests.js";
-import {
-  describeMethods,
-  describeShiftLength,
-  MONTH_S,
-  monthsOf,
-  rephrase,
-} from "./descriptions.js";
+import { describeMethods, describeShiftLength, monthsOf, rephrase } from "./descriptions.js";
 import { checkName, editorView, nameLine, noticeView } from "./editor.js";
 import { offerPeople, Picker, personItem } from "./pickers.js";
 

@@ -5,6 +5,7 @@
 /** @import { Options } from "../controls.js" */
 
 import { hoursArguments, localZone, parseHours, toLocalInput } from "../../core/schedules.js";
+import { MAX_MEMBER_SILENCE_S } from "../../lib/constants.js";
 import {
   button,
   durations,
@@ -20,9 +21,8 @@ import {
 import { Task } from "../requests.js";
 import { channelLine, Picker } from "./pickers.js";
 
-const MINUTES = [30, 60, 120, 240, 480, 1440];
-/** Only admins may silence for longer than a day. */
-const ADMIN_MINUTES = [...MINUTES, 3 * 1440, 7 * 1440];
+const MINUTES = [30, 60, 120, 240, 480, 1440, 3 * 1440, 7 * 1440];
+const MEMBER_MINUTES = MINUTES.filter((minutes) => minutes * 60 <= MAX_MEMBER_SILENCE_S);
 
 export class SilenceForm {
   #state;
@@ -69,7 +69,7 @@ export class SilenceForm {
         await this.#actions.delivery.addSilence({ channel, ...time, reason });
         close();
       });
-    const lengths = durations(this.#state.isAdmin ? ADMIN_MINUTES : MINUTES, draft.seconds);
+    const lengths = durations(this.#state.isAdmin ? MINUTES : MEMBER_MINUTES, draft.seconds);
     /** @type {Options} */
     const starts = [
       ["now", "Now"],

@@ -676,6 +676,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
             )
         }
         Reply::Rekey(reply) => people::rekey(reply, &mut rows),
+        Reply::Parse(reply) => serde_json::json!(reply).to_string(),
         Reply::Lookup(reply) => reply.channel.clone(),
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),

@@ -25,6 +25,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "publish" => ("team.x hi", "writer admin"),
         "help" | "name" | "whoami" | "ip" | "connected" | "ping" | "quiet" | "close" | "hello"
         | "password" => session_command_permissions(command),
+        "parse" => ("drain", "anonymous reader writer admin"),
         "login" => ("wrong-token", "nobody"),
         "whois" => ("target", "reader admin"),
         "clients" | "servers" | "channels" | "groups" | "schedules" | "services" | "stats"

@@ -437,6 +437,7 @@ fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
         "report" => &["", "default"],
         "oncall" => &["", "ops.db", "ops.>", "ops.secret", "denied"],
         "whois" | "reverse" | "qr" => &["mia"],
+        "parse" => &["history denied"],
         "people" => &["", "bob"],
         _ if spec.args.iter().all(|arg| !arg.required) => &[""],
         name => panic!("add arguments for {name}, or list it among the commands that do not read"),

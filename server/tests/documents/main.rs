@@ -1,39 +1,48 @@
-//! Checks that the generated tables in `docs/` are up to date. To regenerate them, run:
+//! Checks that the generated tables in `docs/` and the generated files of the web client are up to
+//! date. To regenerate them, run:
 //!
 //!     UPDATE_DOCS=1 cargo test -p hubbub-server --test documents
+
+mod web_client;
 
 use hubbub_server::config::OPTIONS;
 use hubbub_shared::protocol::command::{
     Arg, ArgKind, COMMANDS, CommandFlag, CommandSpec, Encodings, RequiredAccess,
 };
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Asserts that the section of `document` between `<!-- name -->` and `<!-- /name -->` equals
-/// `expected`. If `UPDATE_DOCS` is set, rewrites the section instead.
+/// Returns the location of a path that is relative to the repository.
+fn locate(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
+}
+
+/// Asserts that the file at `path` contains exactly `expected`. If `UPDATE_DOCS` is set, rewrites
+/// the file instead.
+fn check_file(path: &str, expected: &str) {
+    if std::fs::read_to_string(locate(path)).is_ok_and(|actual| actual == expected) {
+        return;
+    }
+    assert!(
+        std::env::var_os("UPDATE_DOCS").is_some(),
+        "{path} is out of date; regenerate it with\n  \
+         UPDATE_DOCS=1 cargo test -p hubbub-server --test documents"
+    );
+    std::fs::write(locate(path), expected).expect("the file is writable");
+}
+
+/// Like [`check_file`], for the section of `document` between `<!-- name -->` and `<!-- /name -->`.
 fn check_section(document: &str, name: &str, expected: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../docs")
-        .join(document);
-    let text = std::fs::read_to_string(&path).expect("the document exists");
+    let path = format!("docs/{document}");
+    let text = std::fs::read_to_string(locate(&path)).expect("the document exists");
     let start = format!("<!-- {name} -->\n");
     let end = format!("<!-- /{name} -->");
     let (before, rest) = text
         .split_once(&start)
         .expect("the section has a start marker");
-    let (actual, after) = rest
+    let (_, after) = rest
         .split_once(&end)
         .expect("the section has an end marker");
-    if actual == expected {
-        return;
-    }
-
-    assert!(
-        std::env::var_os("UPDATE_DOCS").is_some(),
-        "the table `{name}` in {document} is out of date; regenerate it with\n  \
-         UPDATE_DOCS=1 cargo test -p hubbub-server --test documents"
-    );
-    std::fs::write(&path, format!("{before}{start}{expected}{end}{after}"))
-        .expect("the document is writable");
+    check_file(&path, &format!("{before}{start}{expected}{end}{after}"));
 }
 
 /// Escapes `|` for use in a Markdown table cell.
