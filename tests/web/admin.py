@@ -88,7 +88,7 @@ def person_is_added_reset_banned_and_deleted(page):
     expect(row(page, "bob")).not_to_contain_text("Banned")
     click(page, "More for bob")
     click(page, "Delete")
-    expect(page.locator(".problem")).to_contain_text("Policy ops")
+    expect(page.locator(".problem")).to_contain_text("policy ops")
     assert "bob" in roles()
     click(page, "Delete")
     expect(page.get_by_text("Nobody found")).to_be_visible()

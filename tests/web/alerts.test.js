@@ -23,7 +23,6 @@ const ACKED = event(2, "ann", "Acknowledged by ann: disk full", "acked", {
   priority: "2",
   "alert-change": "Acknowledged by ann",
 });
-const ACKED_IN_0_4 = event(2, "ann", "Acknowledged by ann: disk full", "acked", { priority: "2" });
 const RESOLVED = event(3, "bob", "cleaned up", "resolved", {
   title: "Resolved by bob: disk full",
   "alert-change": "Resolved by bob",
@@ -35,7 +34,7 @@ const cardOf = (wire, now) => alertCard(new Map(now && [[7, now]]), toMessage(wi
 
 test("every message about an alert shows its current state and its reporter", () => {
   const now = { ...ALERT, state: "resolved", acked_by: "ann", resolved_by: "bob" };
-  for (const wire of [OPENED, ACKED, ACKED_IN_0_4, RESOLVED]) {
+  for (const wire of [OPENED, ACKED, RESOLVED]) {
     const { state, author, title, data, handledBy, comment } = cardOf(wire, now);
     assert.deepEqual(
       [state, author, title, data, handledBy],
@@ -53,7 +52,7 @@ test("a card claims no state and no author that the hub has yet to confirm", () 
 
 test("another report of an acknowledged alert keeps its own sender and text", () => {
   for (const change of [
-    { title: "Acknowledged by ann: db1" },
+    { title: "Acknowledged by ann: db1", "alert-change": "Acknowledged by ann" },
     { title: "Seen by ann: db1", "alert-change": "Seen by ann" },
   ]) {
     const headers = { ...change, "alert-duplicate": "true" };

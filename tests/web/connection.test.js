@@ -20,7 +20,9 @@ test("a request reports the warning in its reply", async (t) => {
     connection.requestUntyped = async () => reply;
     assert.equal(await connection.request("account", { action: "delete", name: "bob" }), reply);
   }
-  assert.deepEqual(warnings, ["a route has stopped"]);
+  await connection.request("account", { action: "delete", name: "bob", dry_run: true });
+  await connection.request("account", { action: "delete", name: "bob", dry_run: false });
+  assert.deepEqual(warnings, Array(2).fill("Warning: a route has stopped"));
 });
 
 test("a cause is named once two attempts have failed alike, until a socket opens", async (t) => {

@@ -2,12 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import {
-  describeRetention,
-  isShorter,
-  partitionChannels,
-  treeLevel,
-} from "../../server/web/core/channels.js";
+import { describeRetention, partitionChannels, treeLevel } from "../../server/web/core/channels.js";
 import { containsSecret } from "../../server/web/core/command-parser.js";
 import { createConversation } from "../../server/web/core/conversations.js";
 import { findDestinations } from "../../server/web/core/destinations.js";
@@ -103,6 +98,4 @@ test("a retention is described in words, and compared by each limit", () => {
   ]) {
     assert.equal(describeRetention(retention), expected);
   }
-  assert.ok(isShorter("6months", "1year") && isShorter("forever/1.0GiB", "7days"));
-  assert.ok(!isShorter("forever/256.0MiB", "30days/4.0MiB/10000msgs") && !isShorter("1day", "90s"));
 });

@@ -32,17 +32,13 @@ import { isDirectChannel } from "./names.js";
  * @property {number} count How often the problem has been reported.
  */
 
-/** The prefix in messages of 0.4.0, which lack the header `alert-change`. */
-const CHANGE_IN_0_4 = /^(Acknowledged|Resolved) by [^\n]+?(?=: |$)/;
-
 /**
  * Removes the words that the hub has put before a text or a title, for clients that know nothing of
  * alerts.
  * @param {string} text
- * @param {string} [change] These words, from the message's headers.
+ * @param {string} [words] These words, from the message's headers.
  */
-function withoutChange(text, change) {
-  const words = change || CHANGE_IN_0_4.exec(text)?.[0];
+function withoutChange(text, words) {
   return words && `${text}: `.startsWith(`${words}: `) ? text.slice(`${words}: `.length) : text;
 }
 

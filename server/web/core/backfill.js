@@ -224,7 +224,7 @@ export class Backfill {
       return isComplete;
     } catch (error) {
       // Any other error means that there is no history, or none that the user may read.
-      return ![DISCONNECTED, ...TEMPORARY_ERRORS].some((code) => hasCode(error, code));
+      return !hasCode(error, DISCONNECTED, ...TEMPORARY_ERRORS);
     }
   }
 

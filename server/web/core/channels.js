@@ -99,21 +99,8 @@ export function treeLevel(names, parent) {
 /** The retention that the hub gives to a channel that a person creates. */
 export const TEAM_RETENTION = `forever/${(TEAM_HISTORY_BYTES / 2 ** 20).toFixed(1)}MiB`;
 
-/** In seconds and bytes. */
-const RETENTION_UNITS = new Map(
-  Object.entries({
-    s: 1,
-    m: 60,
-    h: 3600,
-    day: 86_400,
-    month: MONTH_S,
-    year: YEAR_S,
-    B: 1,
-    KiB: 2 ** 10,
-    MiB: 2 ** 20,
-    GiB: 2 ** 30,
-    TiB: 2 ** 40,
-  }),
+const UNIT_SECONDS = new Map(
+  Object.entries({ s: 1, m: 60, h: 3600, day: 86_400, month: MONTH_S, year: YEAR_S }),
 );
 
 /**
@@ -126,24 +113,14 @@ export function parseRetention(retention) {
 }
 
 /**
- * Returns a period in seconds, or a size in bytes. `Infinity` stands for no limit.
+ * Returns a period in seconds. `Infinity` stands for no limit.
  * @param {string} text
  */
 const measure = (text) =>
   [...text.matchAll(/([\d.]+)([a-z]+?)s?(?![a-z])/gi)].reduce(
-    (sum, [, count, unit = ""]) => sum + Number(count) * (RETENTION_UNITS.get(unit) ?? 0),
+    (sum, [, count, unit = ""]) => sum + Number(count) * (UNIT_SECONDS.get(unit) ?? 0),
     0,
   ) || Number.POSITIVE_INFINITY;
-
-/**
- * Whether a retention can delete messages that another one keeps.
- * @param {string} retention
- * @param {string} other
- */
-export function isShorter(retention, other) {
-  const [a, b] = [parseRetention(retention), parseRetention(other)];
-  return measure(a.period) < measure(b.period) || measure(a.size) < measure(b.size);
-}
 
 /**
  * Describes a retention: "for 30 days, up to 4 MiB or 10,000 messages".

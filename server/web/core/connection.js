@@ -7,6 +7,7 @@
 
 import { formatBytes } from "../lib/format.js";
 import { diagnoseConnection } from "./http.js";
+import { warningText } from "./warnings.js";
 
 /** @typedef {Omit<ErrorInfo, "code"> & { code: Code | typeof DISCONNECTED }} Failure */
 /**
@@ -23,8 +24,8 @@ import { diagnoseConnection } from "./http.js";
  *   throws, the connection closes and is not retried.
  * @property {() => void} onReady Runs after a successful handshake.
  * @property {(event: HubEvent, size: number) => void} onEvent `size` is in characters.
- * @property {(text: string) => void} onWarning Runs if a reply to `request` has a warning,
- *   unless the request has `dry_run`, with either value: its form shows the warning.
+ * @property {(text: string) => void} onWarning Runs if a reply to `request` has warnings,
+ *   unless it is a dry run.
  * @property {() => void} onStatusChange
  */
 /**
@@ -144,9 +145,9 @@ export class Connection {
    */
   request = async (op, args) => {
     const result = await this.#castResult(op, this.requestUntyped(op, args ?? {}));
-    const { warning } = /** @type {{ warning?: string }} */ (result ?? {});
-    const showsOwnWarning = args && "dry_run" in args;
-    if (warning && !showsOwnWarning) this.#handlers.onWarning(warning);
+    const text = warningText(/** @type {object} */ (result));
+    const isDryRun = args && "dry_run" in args && args.dry_run;
+    if (text && !isDryRun) this.#handlers.onWarning(text);
     return result;
   };
 

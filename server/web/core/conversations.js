@@ -97,6 +97,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {number} mentionCount Unread direct messages, or unread messages that mention the user.
  * @property {number} maxUnreadPriority Among the unread messages in memory.
  * @property {NotifyLevel} notify
+ * @property {NotifyLevel} [levelBeforeMute] As far as this browser knows.
  * @property {boolean} isMuted Derived from `notify`.
  * @property {Map<string, string>} latestIdBySequence The ID of the newest message in each
  *   notification sequence (a series of messages that replace each other).

@@ -7,6 +7,7 @@ import { fetchFromHub } from "../lib/fetch.js";
 
 const DIAGNOSIS_TIMEOUT_MS = 10_000;
 const LOGOUT_TIMEOUT_MS = 5000;
+const MISDIRECTED_REQUEST = 421;
 /** The hub's refusal to end a session that is over. No code tells it from a banned address. */
 const NO_SUCH_SESSION = "log in to delete a token";
 
@@ -68,8 +69,7 @@ export async function diagnoseConnection() {
     );
   }
   if (reply?.http === status) {
-    const isWrongAddress = status === 421 || reply.error?.includes("--allow-origin");
-    if (!isWrongAddress) return `The hub refuses the connection: ${reply.error}.`;
+    if (status !== MISDIRECTED_REQUEST) return `The hub refuses the connection: ${reply.error}.`;
     return (
       `The hub does not know this address. Start it with --base-url ${location.origin} or, if ` +
       "that is a second address, name it in --allow-origin."

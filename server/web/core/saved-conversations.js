@@ -51,12 +51,12 @@ export function serializeConversations({ byKey }) {
   return sortConversations(byKey)
     .sort((a, b) => Number(a.isUnopened ?? false) - Number(b.isUnopened ?? false))
     .map((conversation) => {
-      const { key, lastReadId, notify, isListed, isUnopened } = conversation;
+      const { key, lastReadId, notify, levelBeforeMute, isListed, isUnopened } = conversation;
       return {
         key,
         read: lastReadId,
         muted: notify === "muted" || undefined,
-        notifiesAll: notify === "all" || undefined,
+        notifiesAll: (notify === "muted" ? levelBeforeMute : notify) === "all" || undefined,
         isListed,
         isUnopened,
         items: kindOf(key) === "direct" ? newestWithinBudget(conversation) : [],
@@ -74,6 +74,7 @@ export function restoreConversations(conversations, saved) {
     const conversation = conversations.getOrCreate(key);
     Object.assign(conversation, { lastReadId: read, isListed, isUnopened });
     if (muted || notifiesAll) conversation.notify = muted ? "muted" : "all";
+    if (muted && notifiesAll) conversation.levelBeforeMute = "all";
     conversations.addUnstored(conversation, items);
   }
 }

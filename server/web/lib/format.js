@@ -73,15 +73,6 @@ export function formatMoment(timestamp, now = Date.now()) {
 }
 
 /**
- * Replaces the UTC times in a text from the hub with local ones.
- * @param {string} text
- */
-export const localizeTimes = (text) =>
-  text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) =>
-    Date.parse(time) ? formatMoment(time) : time,
-  );
-
-/**
  * Formats a period: "Mon 18 Jan 09:00 to Mon 25 Jan 09:00".
  * @param {{ readonly start: Timestamp, readonly end: Timestamp }} period
  */

@@ -1,10 +1,12 @@
 // The layout and the form controls that views share. A control reads and writes one field of a
 // draft, which is an object that holds the user's input until the form is submitted.
 
+/** @import { Warned } from "../core/warnings.js" */
 /** @import { HoursDraft } from "../core/schedules.js" */
 /** @import { Child, Props } from "../lib/tree.js" */
 
 import { DAYS, localZone } from "../core/schedules.js";
+import { warningText } from "../core/warnings.js";
 import { formatInterval } from "../lib/format.js";
 import { h, icon } from "../lib/tree.js";
 import { describePriority } from "./delivery/descriptions.js";
@@ -63,6 +65,15 @@ export const section = ({ title, note, controls }, ...content) =>
  */
 export const status = (tone, ...text) =>
   h("span", { class: `state ${tone}` }, icon(TONE_ICONS[tone]), h("span", {}, ...text));
+
+/**
+ * The warnings of a dry run or of a list's row, if it has any.
+ * @param {Warned} reply
+ */
+export function renderWarnings(reply) {
+  const text = warningText(reply);
+  return text && status("warn", h("span", { class: "lines" }, text));
+}
 
 /**
  * A warning with its consequence, and the controls that fix the problem.

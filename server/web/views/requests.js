@@ -1,13 +1,14 @@
 // The state of the requests that a page makes: commands of the user, and previews of their effect.
 
+/** @import { Warned } from "../core/warnings.js" */
 /** @import { TestResult } from "../core/protocol.js" */
 /** @import { Child } from "../lib/tree.js" */
 
-import { errorMessage } from "../lib/format.js";
+import { warningText } from "../core/warnings.js";
+import { capitalize, errorMessage } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
 import { h } from "../lib/tree.js";
 import { button, problem, status } from "./controls.js";
-import { rephrase } from "./delivery/descriptions.js";
 
 /** @typedef {() => Promise<Child | void>} Work Resolves to the result to display. */
 /** @typedef {{ question: string, consequence: string, answer: string, refusal?: string }} Prompt */
@@ -74,7 +75,7 @@ export class Task {
       this.#outcome = (await work()) || null;
     } catch (error) {
       this.error = errorMessage(error);
-      this.#outcome = status("bad", rephrase(this.error));
+      this.#outcome = status("bad", capitalize(this.error));
       if (error instanceof FieldError) this.#field = error.field;
       requestAnimationFrame(() =>
         document.getElementById(this.#id)?.scrollIntoView({ block: "nearest" }),
@@ -100,15 +101,15 @@ export class Task {
   }
 
   /**
-   * Runs a command, but asks first if its dry run warns that coverage would suffer.
+   * Runs a command, but asks first if its dry run has warnings.
    * @param {{ question: string, answer: string, refusal?: string }} prompt
-   * @param {() => Promise<{ warning?: string }>} dryRun
+   * @param {() => Promise<Warned>} dryRun
    * @param {Work} work
    */
   runUnlessWarned(prompt, dryRun, work) {
     return this.run(async () => {
-      const { warning } = await dryRun();
-      if (warning) return this.ask({ ...prompt, consequence: rephrase(warning) }, work);
+      const consequence = warningText(await dryRun());
+      if (consequence) return this.ask({ ...prompt, consequence }, work);
       return (await work()) || null;
     });
   }
@@ -185,7 +186,7 @@ export class Query {
         .then(fetch)
         .then(
           (value) => ({ value, error: undefined }),
-          (error) => ({ value: undefined, error: rephrase(errorMessage(error)) }),
+          (error) => ({ value: undefined, error: capitalize(errorMessage(error)) }),
         );
       if (!this.#next) Object.assign(this, answer);
       this.#redraw();

@@ -22,7 +22,6 @@ import {
   submitButton,
   textButton,
 } from "./controls.js";
-import { rephrase } from "./delivery/descriptions.js";
 import { DeviceControl } from "./device-control.js";
 import { Dialog } from "./dialog.js";
 import { HINTS } from "./hints.js";
@@ -121,7 +120,7 @@ export class SettingsDialog {
     };
 
     const save = async () => {
-      if (person) await this.#people.setDisplayName(draft.name.trim());
+      if (person) await this.#people.setDisplayName(person, draft.name.trim());
       else await this.#session.rename(draft.name.trim());
       this.#dialog.close();
       this.#composer.focus();
@@ -223,7 +222,7 @@ export class SettingsDialog {
       h(
         "div",
         { class: "form" },
-        gap && h("p", { class: "warning" }, `Pages to this device stop. ${rephrase(gap)}`),
+        gap && h("p", { class: "warning lines" }, `Pages to this device stop.\n${gap}`),
         count > 0 && h("p", {}, `Logging out deletes ${unsent} and your drafts.`),
         staysValid && h("p", {}, `${HINTS.settings.offlineLogout} ${HOW_TO_END_LOGIN}`),
         h(
@@ -266,14 +265,14 @@ export class SettingsDialog {
     let outcome = "";
     const task = new Task();
     const change = async () => {
-      const warning = await this.#session.changePassword(draft.current, draft.next);
-      outcome = `Your password has been changed.\n${rephrase(warning ?? "")}`;
+      await this.#session.changePassword(draft.current, draft.next);
+      outcome = "Your password has been changed.";
     };
 
     const field = { type: "password", required: true };
     const { account } = this.#state.user;
     return () => {
-      if (outcome) return h("p", { class: "lines", role: "status" }, outcome);
+      if (outcome) return h("p", { role: "status" }, outcome);
       return form(
         { submit: () => task.run(change), className: "form-grid" },
         // Identifies the account to password managers.

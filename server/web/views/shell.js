@@ -15,7 +15,7 @@ import {
 import { conversationName, isVisitor } from "../core/people.js";
 import { totalCounts } from "../core/unread.js";
 import { $, query } from "../lib/dom.js";
-import { formatNumber, formatTime, localizeTimes } from "../lib/format.js";
+import { formatNumber, formatTime } from "../lib/format.js";
 import { singleLine } from "../lib/text.js";
 import { h, renderTree } from "../lib/tree.js";
 import { ChannelBrowser } from "./channels/browser.js";
@@ -38,6 +38,7 @@ import { installShortcuts } from "./shortcuts.js";
 import { Sidebar } from "./sidebar.js";
 import { SignupForm } from "./signup-form.js";
 import { Switcher } from "./switcher.js";
+import { installWarningBar } from "./warning-bar.js";
 
 /**
  * A hidden tab renders on a timer, because it receives no animation frames and its title must still
@@ -46,7 +47,6 @@ import { Switcher } from "./switcher.js";
 const HIDDEN_RENDER_DELAY_MS = 500;
 /** Shorter outages are not displayed. */
 const OFFLINE_GRACE_MS = 300;
-const MAX_WARNING_LENGTH = 10_000;
 
 /**
  * Hides an icon from screen readers, so that its label is not part of a heading's accessible name.
@@ -97,9 +97,7 @@ export class Shell {
 
     on("change", () => this.#scheduleRender());
     on("route", () => this.#showPage());
-    on("warning", (text) => this.#showWarning(text));
-    on("accountChanged", () => this.#showWarning(""));
-    $("#warning button").onclick = () => this.#showWarning("");
+    installWarningBar(context);
     $("#visitor button").onclick = () => actions.session.promptLogin();
     $("#connect-script").onclick = () => actions.scripts.prompt(nameOf(state.current.key));
     $("#mute").onclick = () => actions.sync.toggleMute();
@@ -129,14 +127,6 @@ export class Shell {
     const { page } = this.#state;
     $(".app").classList.toggle("show-sidebar", page === "sidebar");
     $("#conversation").hidden = !showsConversation(page);
-  }
-
-  /** @param {string} text The hub's warning, or "" to hide the bar. */
-  #showWarning(text) {
-    $("#warning").hidden = !text;
-    const summary = localizeTimes(text).replace(/:\n- /g, ": ").replace(/\n- /g, ", ");
-    $("#warning p").textContent =
-      `Warning: ${singleLine(summary.replaceAll("\n", "; "), MAX_WARNING_LENGTH)}`;
   }
 
   #scheduleRender() {

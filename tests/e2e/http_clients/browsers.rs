@@ -196,6 +196,18 @@ fn admin_manages_people_tokens_and_channels() {
 
 #[test]
 #[ignore = "system test"]
+fn open_form_does_not_overwrite_a_newer_change() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("forms.py"));
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(program(AXE).get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 10);
+}
+
+#[test]
+#[ignore = "system test"]
 fn teams_share_the_list_of_alerts_and_read_the_report() {
     wait::allow_long_operations();
     let hub = Hub::start();

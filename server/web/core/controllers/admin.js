@@ -235,23 +235,23 @@ export class AdminController {
     return created;
   }
 
-  /**
-   * Deletes a token, and returns the hub's warning about what was added with it, if any.
-   * @param {string} id
-   */
+  /** @param {string} id */
   async revokeToken(id) {
-    return (await this.#execute("token", { of: id, action: "delete" })).warning;
+    await this.#execute("token", { of: id, action: "delete" });
   }
 
-  /** Ends the user's other sessions, and returns the hub's warning about their devices, if any. */
   async endOtherSessions() {
-    const of = this.#store.state.user.account;
-    return (await this.#execute("token", { of, action: "logout" })).warning;
+    await this.#execute("token", { of: this.#store.state.user.account, action: "logout" });
   }
 
   /** @param {string} account Another person's. */
   async removeSecondFactor(account) {
     await this.#execute("totp", { account, action: "off" });
+  }
+
+  /** Returns the accounts and rules as the hub has them now. */
+  fetchAccess() {
+    return this.#connection.request("access");
   }
 
   /** @param {AllowArgs} rule */
@@ -273,7 +273,7 @@ export class AdminController {
    */
   #execute = async (op, args) => {
     const result = await this.#connection.request(op, args);
-    if (args && "dry_run" in args) return result;
+    if (args && "dry_run" in args && args.dry_run) return result;
     this.#controllers.delivery.refresh({ isComplete: true });
     await this.refresh();
     return result;

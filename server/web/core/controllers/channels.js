@@ -4,7 +4,7 @@
 /** @import { MessageHeaders } from "../../lib/sanitize.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
-/** @import { MembersReply } from "../protocol.js" */
+/** @import { ChannelInfo, MembersReply } from "../protocol.js" */
 /** @import { HubEvent } from "../events.js" */
 /** @import { Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
@@ -12,8 +12,9 @@
 import { errorMessage, formatBytes } from "../../lib/format.js";
 import { sanitize } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
-import { mentionedChannels, TEAM_RETENTION } from "../channels.js";
+import { mentionedChannels, parseRetention, TEAM_RETENTION } from "../channels.js";
 import { hasCode } from "../connection.js";
+import { changesToSave } from "../edits.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
 import { foldName } from "../people.js";
 
@@ -179,24 +180,49 @@ export class ChannelController {
   }
 
   /**
-   * @param {string} name
+   * @param {Readonly<ChannelInfo>} opened The channel when the user began to edit.
    * @param {string} topic
    */
-  async setTopic(name, topic) {
-    await this.#connection.request("topic", { channel: `#${name}`, topic });
+  async setTopic(opened, topic) {
+    const changes = changesToSave("channel", {
+      opened: { topic: opened.topic },
+      wanted: { topic },
+      current: await this.#fetchInfo(opened.name),
+    });
+    await this.#connection.request("topic", { channel: `#${opened.name}`, ...changes });
   }
 
   /**
-   * @param {string} name
-   * @param {string} keep Such as `30days/1.0GiB`.
+   * @param {Readonly<ChannelInfo>} opened The channel when the user began to edit.
+   * @param {{ period?: string, size?: string }} edits
    * @param {boolean} force Whether the user has agreed that older messages are deleted.
    * @returns {Promise<boolean>} `false` if nothing was changed, because that needs `force`.
    */
-  async setRetention(name, keep, force) {
+  async setRetention(opened, edits, force) {
+    const { request } = this.#connection;
+    const info = await this.#fetchInfo(opened.name);
+    const current = info && parseRetention(info.retention);
+    const before = parseRetention(opened.retention);
+    const changes = changesToSave("channel", {
+      opened: before,
+      wanted: { ...before, ...edits },
+      current,
+    });
+    const { period, size } = { ...current, ...changes };
+    const args = {
+      channel: `#${opened.name}`,
+      keep: size ? `${period}/${size}` : period,
+      force: true,
+    };
+    if (!force) {
+      const { preview } = await request("create", { ...args, dry_run: true });
+      if (preview?.shortens_retention) return false;
+    }
     try {
-      await this.#connection.request("create", { channel: `#${name}`, keep, force });
+      await request("create", { ...args, force });
       return true;
     } catch (error) {
+      // The dry run has accepted the arguments, so only `force` can be missing.
       if (!force && hasCode(error, "bad-argument")) return false;
       throw error;
     }

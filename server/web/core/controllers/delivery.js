@@ -20,7 +20,6 @@ import { alertOf, hasAllOwnOpen, rememberAlert } from "../alerts.js";
 import { DISCONNECTED, hasCode, ProtocolError } from "../connection.js";
 import { adminTabOf, isDeliveryPage } from "../names.js";
 import { describeOutcome } from "../responses.js";
-import { localZone } from "../schedules.js";
 import { AlertListController, fetchAlertPages } from "./alert-list.js";
 
 /** @typedef {Omit<PageEvent, "key" | "more">} Page */
@@ -503,7 +502,7 @@ export class DeliveryController {
    * @param {ReportArgs} period
    */
   fetchReport(period) {
-    return this.#connection.request("report", { ...period, tz: localZone() });
+    return this.#connection.request("report", period);
   }
 
   /** @param {SilenceArgs} silence */
@@ -512,9 +511,9 @@ export class DeliveryController {
   }
 
   /** @param {Readonly<SilenceInfo>} silence */
-  async liftSilence({ channel, since, hours, tz }) {
+  async liftSilence({ channel, by, since, hours, tz }) {
     const from = !hours && Date.parse(since) > Date.now() ? since : undefined;
-    await this.#execute("silence", { channel, from, hours, tz, for: "off" });
+    await this.#execute("silence", { channel, by, from, hours, tz, for: "off" });
   }
 
   /** @param {MonitorArgs} monitor */
@@ -562,6 +561,25 @@ export class DeliveryController {
   /** @param {string} channel */
   async deleteMonitor(channel) {
     await this.#execute("monitor", { action: "delete", channel });
+  }
+
+  /** @param {number} id */
+  async fetchRoute(id) {
+    return (await this.#connection.request("routes")).routes.find((route) => route.id === id);
+  }
+
+  /**
+   * Returns the route from this source to this target, if there is one. The list cannot tell, because
+   * its targets are masked.
+   * @param {RouteArgs} args
+   */
+  async findRoute(args) {
+    const reply = await this.#connection.request("route", {
+      ...args,
+      action: "add",
+      dry_run: true,
+    });
+    return reply.created ? undefined : reply.route;
   }
 
   /**

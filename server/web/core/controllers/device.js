@@ -12,6 +12,7 @@ import { errorMessage } from "../../lib/format.js";
 import { DISCONNECTED, hasCode } from "../connection.js";
 import * as push from "../push.js";
 import { loadDevice, onDeviceSaved, saveDevice } from "../storage.js";
+import { warningText } from "../warnings.js";
 
 /**
  * @typedef {object} DeviceState
@@ -95,7 +96,7 @@ export class DeviceController {
   }
 
   /**
-   * Returns the hub's warning about the policies that would page fewer people without this device.
+   * Returns the hub's warnings about the policies that would page fewer people without this device.
    * @returns {Promise<string | undefined>}
    */
   async previewDisable() {
@@ -104,8 +105,8 @@ export class DeviceController {
     const target = String(contactId);
     const preview = this.#controllers.oncall.contact({ action: "delete", target, dry_run: true });
     const timeout = new Promise((_, reject) => setTimeout(reject, PREVIEW_TIMEOUT_MS));
-    const unknown = { warning: "the hub cannot say whether anything else pages you" };
-    return (await Promise.race([preview, timeout]).catch(() => unknown)).warning;
+    const unknown = "The hub cannot say whether anything else pages you.";
+    return Promise.race([preview, timeout]).then(warningText, () => unknown);
   }
 
   sendTest() {

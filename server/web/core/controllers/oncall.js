@@ -6,6 +6,9 @@
 /** @import { ContactArgs, PolicyArgs, ProviderArgs, RotationArgs } from "../protocol.js" */
 /** @import { DeliveryController } from "./delivery.js" */
 
+import { hasCode } from "../connection.js";
+import { foldName } from "../people.js";
+
 const HEAD_START_S = 15 * 60;
 
 export class OncallController {
@@ -26,6 +29,12 @@ export class OncallController {
     return this.#execute("contact", args);
   }
 
+  /** @param {{ readonly id: number, readonly person: string }} contact */
+  async fetchContact({ id, person }) {
+    const { contacts } = await this.#connection.request("contacts", { person });
+    return contacts.find((contact) => contact.id === id);
+  }
+
   /** @param {ProviderArgs} args */
   provider(args) {
     return this.#execute("provider", args);
@@ -38,6 +47,22 @@ export class OncallController {
   /** @param {RotationArgs} args */
   rotation(args) {
     return this.#execute("rotation", args);
+  }
+
+  /** @param {string} name */
+  async fetchRotation(name) {
+    try {
+      return (await this.#connection.request("rotations", { name, for: "1h" })).rotations[0];
+    } catch (error) {
+      if (hasCode(error, "bad-argument")) return undefined;
+      throw error;
+    }
+  }
+
+  /** @param {string} name */
+  async fetchPolicy(name) {
+    const { policies } = await this.#connection.request("policies");
+    return policies.find((policy) => foldName(policy.name) === foldName(name));
   }
 
   /** @param {PolicyArgs} args */

@@ -1,9 +1,11 @@
 // Loads the accounts into `state.people`. Views read them through core/people.js.
 
+/** @import { PersonInfo } from "../protocol.js" */
 /** @import { Changes } from "../changes.js" */
 /** @import { Connection } from "../connection.js" */
 /** @import { Store } from "../store.js" */
 
+import { changesToSave } from "../edits.js";
 import { foldName } from "../people.js";
 
 export class PeopleController {
@@ -45,9 +47,19 @@ export class PeopleController {
     this.#store.notify();
   }
 
-  /** @param {string} name An empty name removes the display name. */
-  async setDisplayName(name) {
-    await this.#connection.request("profile", { display_name: name });
+  /**
+   * @param {Readonly<PersonInfo>} opened The user, as they were when the form was opened.
+   * @param {string} name An empty name removes the display name.
+   */
+  async setDisplayName(opened, name) {
+    const { request } = this.#connection;
+    const [current] = (await request("people", { name: opened.name })).people;
+    const changes = changesToSave("profile", {
+      opened: { display_name: opened.display_name ?? "" },
+      wanted: { display_name: name },
+      current: current && { display_name: current.display_name ?? "" },
+    });
+    await request("profile", changes);
     await this.refresh();
   }
 }

@@ -11,8 +11,8 @@
 /** @import { Loaders, NavigationController } from "./navigation.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { hasCode } from "../connection.js";
 import { EMPTY_DRAFT, toContent, toDraft } from "../drafts.js";
+import { changesToSave } from "../edits.js";
 import { uploadFile } from "../http.js";
 import { maxId, toHubId } from "../ids.js";
 import { channelArgument, channelKey, kindOf, nameOf } from "../names.js";
@@ -159,23 +159,28 @@ export class SendingController {
     const cancel = () => request("cancel", { schedule_id: original.id });
     try {
       if (draft.time) {
+        const channel = channelArgument(conversation.key);
+        const { schedules } = await request("schedules", { match: channel });
+        const current = schedules.find(({ id }) => id === original.id);
         // The composer shows JSON as text, and times without their seconds.
         const unchanged = toDraft(original, original.at);
         const { data, headers } = toContent(draft);
-        const { id } = await request("schedule", {
-          channel: channelArgument(conversation.key),
-          key: original.key ?? original.id,
+        const wanted = {
           at: draft.time === unchanged.time ? original.at : new Date(draft.time).toISOString(),
           data: draft.text === unchanged.text ? original.data : data,
           headers,
-        });
-        // A key replaces only the sender's own schedule, and an admin may edit anybody's. If the
-        // original is gone, it has been published or canceled during the edit.
-        if (id !== original.id) {
-          await cancel().catch((error) => {
-            if (!hasCode(error, "bad-argument")) throw error;
-          });
-        }
+        };
+        const opened = { at: original.at, data: original.data, headers: original.headers ?? {} };
+        const stored = current && {
+          at: current.at,
+          data: current.data,
+          headers: current.headers ?? {},
+        };
+        const changes = changesToSave("scheduled message", { opened, wanted, current: stored });
+        const key = original.key ?? original.id;
+        const { id } = await request("schedule", { ...stored, ...changes, channel, key });
+        // A key replaces only the sender's own schedule, and an admin may edit anybody's.
+        if (id !== original.id) await cancel();
       } else {
         await cancel();
         this.#dispatch(conversation, draft);

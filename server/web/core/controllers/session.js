@@ -22,6 +22,7 @@ import { CLIENT_NAME } from "../names.js";
 import { HOW_TO_END_LOGIN, hasSessionToken, otherSessions } from "../people.js";
 import { pushedNotifications } from "../push.js";
 import { deleteOrphanedFiles } from "../saved-files.js";
+import { localZone } from "../schedules.js";
 import {
   clearStorage,
   hasUnsentInput,
@@ -284,14 +285,13 @@ export class SessionController {
     // The change revokes the token, which other tabs may report before the reply arrives.
     this.#isReplacingToken = true;
     try {
-      const { warning } = await request("password", { password: newPassword }).catch((error) => {
+      await request("password", { password: newPassword }).catch((error) => {
         // Reconnect, so that the session is authenticated with its token again.
         this.#connection.connect();
         throw error;
       });
       await this.#exchangePassword(request);
       this.#hooks.afterPasswordChange();
-      return warning;
     } finally {
       this.#isReplacingToken = false;
     }
@@ -446,7 +446,14 @@ export class SessionController {
     store.credentials = credentials;
     /** @param {string} [name] @param {string} [code] */
     const hello = (name, code) =>
-      request("hello", { client: CLIENT_NAME, ids: true, name, code, ...credentials });
+      request("hello", {
+        client: CLIENT_NAME,
+        ids: true,
+        tz: localZone(),
+        name,
+        code,
+        ...credentials,
+      });
     try {
       return await hello(store.savedSession.name, code).catch((error) => {
         if (!hasCode(error, "name-taken")) throw error;

@@ -247,20 +247,27 @@ export class SyncController {
 
   /**
    * Sets the notification level of a conversation, by default of the current one.
-   * @param {NotifyLevel} notify
+   * @param {NotifyLevel | "unmuted"} notify `unmuted` restores the level from before `muted`.
    */
   async setNotify(notify, conversation = this.#store.state.current) {
     const { channel, notify: previous } = conversation;
-    conversation.notify = notify;
+    if (previous !== "muted") conversation.levelBeforeMute = previous;
+    conversation.notify =
+      notify === "unmuted" ? (conversation.levelBeforeMute ?? "mentions") : notify;
     this.endPreview(conversation);
     this.#store.notify();
     if (!this.isStoredOnHub || !channel) return;
     try {
-      await this.#connection.request("conversation", {
+      const reply = await this.#connection.request("conversation", {
         action: "add",
         channel: `#${channel}`,
         notify,
       });
+      // Another device may have muted the conversation.
+      if (notify === "unmuted") {
+        conversation.notify = reply.conversations[0]?.notify ?? conversation.notify;
+        this.#store.notify();
+      }
     } catch (error) {
       conversation.notify = previous;
       this.#store.setError(`Notifications not changed: ${errorMessage(error)}`);
@@ -268,7 +275,7 @@ export class SyncController {
   }
 
   toggleMute() {
-    this.setNotify(this.#store.state.current.isMuted ? "mentions" : "muted");
+    this.setNotify(this.#store.state.current.isMuted ? "unmuted" : "muted");
   }
 
   /**

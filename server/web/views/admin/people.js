@@ -1,14 +1,17 @@
 // The people of the hub: their roles, how they are reached, and when they are on call.
 
+/** @import { Warned } from "../../core/warnings.js" */
 /** @import { ReadonlyState } from "../../core/app.js" */
 /** @import { AccountInfo } from "../../core/protocol.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Prompt } from "../requests.js" */
 /** @import { Section } from "./page.js" */
 
+import { changesToSave } from "../../core/edits.js";
 import { adminUrl, channelTitle, contactsUrl } from "../../core/names.js";
 import { displayName, findPerson, foldName, fullName, isOwnAccount } from "../../core/people.js";
 import { isNewHub } from "../../core/setup.js";
+import { warningText } from "../../core/warnings.js";
 import { MIN_PASSWORD_BYTES } from "../../lib/constants.js";
 import {
   capitalize,
@@ -37,7 +40,7 @@ import {
   submitButton,
   textButton,
 } from "../controls.js";
-import { canBePaged, describeMethods, rephrase } from "../delivery/descriptions.js";
+import { canBePaged, describeMethods } from "../delivery/descriptions.js";
 import { HINTS } from "../hints.js";
 import { FieldError, Task } from "../requests.js";
 import { findField, Table } from "./table.js";
@@ -175,7 +178,7 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
    * Previews a change, and asks in the account's row if anything follows from it.
    * @param {string} name
    * @param {Prompt} prompt Its consequence is what the hub's preview does not say.
-   * @param {(options: { dry_run?: boolean }) => Promise<{ warning?: string }>} send
+   * @param {(options: { dry_run?: boolean }) => Promise<Warned>} send
    */
   function confirm(name, prompt, send, outcome = "", task = table.open(name)) {
     const work = async () => {
@@ -183,9 +186,8 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
       return outcome && status("good", outcome);
     };
     return task.run(async () => {
-      const { warning } = await send({ dry_run: true });
-      const afterward = warning ? `Afterward:\n${rephrase(warning)}` : "";
-      const consequence = `${prompt.consequence} ${afterward}`.trim();
+      const preview = await send({ dry_run: true });
+      const consequence = `${prompt.consequence}\n${warningText(preview)}`.trim();
       return consequence ? task.ask({ ...prompt, consequence }, work) : work();
     });
   }
@@ -207,7 +209,17 @@ export function peopleSection({ state, actions: { admin, oncall } }) {
         answer: `Make ${role}`,
         refusal: `Keep as ${account.role}`,
       };
-      return confirm(name, prompt, (it) => admin.changeAccount({ name, role, ...it }), "", task);
+      /** @param {{ dry_run?: boolean }} options */
+      const send = async (options) => {
+        const current = (await admin.fetchAccess()).accounts.find((other) => other.name === name);
+        const changes = changesToSave("account", {
+          opened: { role: account.role },
+          wanted: { role },
+          current,
+        });
+        return admin.changeAccount({ name, ...changes, ...options });
+      };
+      return confirm(name, prompt, send, "", task);
     };
     const props = { class: pending ? "field" : "field quiet", oninput };
     return select({ role: pending || account.role }, "role", `Role of ${shown}`, ROLES, props);

@@ -6,6 +6,8 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
+import { changesToSave } from "../../core/edits.js";
+import { warningText } from "../../core/warnings.js";
 import { capitalize, formatMoment } from "../../lib/format.js";
 import { singleLine } from "../../lib/text.js";
 import { h, icon } from "../../lib/tree.js";
@@ -24,7 +26,6 @@ import {
   status,
   submitButton,
 } from "../controls.js";
-import { rephrase } from "../delivery/descriptions.js";
 import { TargetFields } from "../delivery/pickers.js";
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, renderTestResults, Task } from "../requests.js";
@@ -142,6 +143,14 @@ function toDraft(stored) {
   return { server, security: host ? tls : "required", user, key: "", secret: "", from, to: "" };
 }
 
+/**
+ * Returns the arguments of `provider set`. The `url` only stands for the stored one, whose secret the
+ * hub never reveals.
+ * @param {ProviderInfo} [stored]
+ */
+const storedSettings = (stored) =>
+  stored && { url: `${stored.url} ${stored.user}`, from: stored.from };
+
 /** The form that saves and tests one provider. */
 export class ProviderForm {
   #actions;
@@ -150,6 +159,8 @@ export class ProviderForm {
   #task = new Task();
   /** @type {Draft | undefined} */
   #draft;
+  /** @type {ProviderInfo | undefined} The provider when the form was opened, or last saved. */
+  #opened;
 
   /**
    * @param {ViewContext} context
@@ -163,10 +174,12 @@ export class ProviderForm {
   }
 
   /**
-   * @param {ProviderInfo} [stored] The first value fills the form in.
+   * @param {ProviderInfo} [initial] Only the first call uses it, to fill the form in.
    * @param {...Child} controls Further buttons.
    */
-  render(stored, ...controls) {
+  render(initial, ...controls) {
+    if (!this.#draft) this.#opened = initial;
+    const stored = this.#opened;
     this.#draft ??= toDraft(stored);
     const draft = this.#draft;
     const submit = () => this.#task.run(() => this.#submit(draft, stored).finally(this.#onChange));
@@ -190,10 +203,11 @@ export class ProviderForm {
     if (!label) return [];
     const error = this.#task.render(name);
     const props = { "aria-invalid": String(Boolean(error)), "aria-describedby": error?.[1].id };
+    const hasSecret = this.#kind !== "mail" || Boolean(stored?.user);
     const secret = name === "secret" && {
       type: "password",
       autocomplete: "new-password",
-      placeholder: this.#keepsSecret(draft, stored) && "Unchanged",
+      placeholder: hasSecret && this.#keepsSecret(draft, stored) && "Unchanged",
     };
     /** @type {Options} */
     const options = Object.entries(SECURITY).map(([value, it]) => [
@@ -213,7 +227,7 @@ export class ProviderForm {
    * @param {ProviderInfo} [stored]
    */
   #keepsSecret({ server, security, user, key, secret }, stored) {
-    if (!stored || key || secret || (this.#kind === "mail" && !stored.user)) return false;
+    if (!stored || key || secret) return false;
     const old = toDraft(stored);
     return server.trim() === old.server && security === old.security && user.trim() === old.user;
   }
@@ -243,6 +257,11 @@ export class ProviderForm {
       : `smtp://${address}?tls=${draft.security}`;
   }
 
+  async #fetchStored() {
+    const { providers } = await this.#actions.oncall.fetchProviders();
+    return providers.find(({ kind }) => kind === this.#kind);
+  }
+
   /**
    * @param {Draft} draft
    * @param {ProviderInfo} [stored]
@@ -262,13 +281,19 @@ export class ProviderForm {
     if (!to) throw new FieldError("to", recipient.advice);
 
     const from = fields.from && draft.from.trim();
-    await oncall.provider({ action: "set", kind, url, from }).catch((error) => {
-      if (error.setting === "from") throw new FieldError("from", error.message);
-      if (error.setting !== "security") throw error;
-      throw new FieldError("security", "A password needs TLS or STARTTLS.");
+    const opened = storedSettings(stored);
+    const changes = changesToSave("provider", {
+      opened,
+      wanted: { url: url ?? opened?.url ?? "", from },
+      current: storedSettings(await this.#fetchStored()),
     });
-    draft.key = "";
-    draft.secret = "";
+    if (Object.keys(changes).length) {
+      await oncall.provider({ action: "set", kind, ...changes }).catch((error) => {
+        throw error.setting in fields ? new FieldError(error.setting, error.message) : error;
+      });
+      this.#opened = await this.#fetchStored();
+      Object.assign(draft, toDraft(this.#opened), { to: draft.to });
+    }
 
     const { results } = await oncall.provider({ action: "test", kind, url: to });
     const failure = results.find(({ accepted }) => !accepted);
@@ -338,12 +363,12 @@ export function providersSection(context, redraw) {
     };
     const askToRemove = () =>
       deletion.run(async () => {
-        const { warning } = await actions.oncall.provider({
+        const preview = await actions.oncall.provider({
           action: "delete",
           kind,
           dry_run: true,
         });
-        const consequence = rephrase(warning ?? "Nobody relies on them.");
+        const consequence = warningText(preview) || "Nobody relies on them.";
         return deletion.ask(
           {
             question: "Delete these settings?",

@@ -6,6 +6,7 @@
 /** @import { Section } from "./page.js" */
 /** @import { RecordAction, RecordData } from "../delivery/record-list.js" */
 
+import { changesToSave } from "../../core/edits.js";
 import { channelKey, channelTitle, urlOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
@@ -21,7 +22,6 @@ import {
   priorityLine,
   secretNotice,
   section,
-  status,
   submitButton,
 } from "../controls.js";
 import { describeConditions } from "../delivery/descriptions.js";
@@ -118,6 +118,18 @@ const createDraft = (route) => ({
   target: new TargetFields(KINDS.find((kind) => kind === route?.kind) ?? "slack"),
 });
 
+/** @param {ReturnType<typeof createDraft>} draft */
+const settingsOf = ({ route, channel, priority, hours }) => ({
+  source: channel,
+  // This stands for the stored target, and is never sent.
+  target: route && `${route.target} ${route.secret_id}`,
+  priority,
+  ...hoursArguments(hours),
+});
+
+/** @param {Readonly<RouteInfo> | undefined} route */
+const storedSettings = (route) => route && settingsOf(createDraft(route));
+
 /** @type {Section} */
 export function routesSection(context, redraw) {
   const { state } = context;
@@ -140,16 +152,20 @@ export function routesSection(context, redraw) {
   function renderForm(draft) {
     const { route } = draft;
     const save = async () => {
-      const { channel: source, priority, hours } = draft;
-      const target = draft.keepsTarget ? undefined : draft.target.read();
-      if (!source) throw new Error("Choose a channel.");
-      if (target === null) return null;
-      const settings = { source, target, priority, ...hoursArguments(hours) };
-      const { created, secret } = await delivery.saveRoute(settings, route?.id);
+      const wanted = settingsOf(draft);
+      const target = draft.keepsTarget ? wanted.target : draft.target.read();
+      if (!draft.channel) throw new Error("Choose a channel.");
+      if (!target) return null;
+      wanted.target = target;
+      const current = await (route ? delivery.fetchRoute(route.id) : delivery.findRoute(wanted));
+      const changes = changesToSave("route", {
+        opened: storedSettings(route),
+        wanted,
+        current: storedSettings(current),
+      });
+      const { secret } = await delivery.saveRoute(changes, route?.id);
       close();
-      if (secret) return secretNotice(secret);
-      if (route || created) return null;
-      return status("good", "The conditions of the existing route were replaced.");
+      return secret && secretNotice(secret);
     };
     const replaceTarget = () => {
       draft.keepsTarget = false;

@@ -5,7 +5,8 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Section } from "./page.js" */
 
-import { displayName, fullName } from "../../core/people.js";
+import { changesToSave } from "../../core/edits.js";
+import { displayName, foldName, fullName } from "../../core/people.js";
 import { formatMoment } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 import {
@@ -14,6 +15,7 @@ import {
   inline,
   input,
   line,
+  renderWarnings,
   section,
   segments,
   select,
@@ -22,7 +24,7 @@ import {
   submitButton,
   textButton,
 } from "../controls.js";
-import { describeChannels, rephrase } from "../delivery/descriptions.js";
+import { describeChannels } from "../delivery/descriptions.js";
 import { channelLine, Picker } from "../delivery/pickers.js";
 import { HINTS } from "../hints.js";
 import { FieldError, Task } from "../requests.js";
@@ -149,7 +151,8 @@ export class PermissionFields {
 export function rulesSection({ state, actions: { admin } }, redraw) {
   const table = new Table("rules", ["May", "Applies to", "Set by"]);
   const task = new Task();
-  /** @type {{ mode: "add" | "edit" | "check", who: string, fields: PermissionFields } | null} */
+  /** @type {{ mode: "add" | "edit" | "check", who: string, fields: PermissionFields,
+   *   rule?: Readonly<RuleInfo> } | null} */
   let opened = null;
 
   /**
@@ -158,7 +161,12 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
    */
   function open(mode, rule) {
     const fields = new PermissionFields(redraw);
-    opened = { mode, who: rule?.who ?? "everyone", fields: rule ? fields.fill(rule) : fields };
+    opened = {
+      mode,
+      rule,
+      who: rule?.who ?? "everyone",
+      fields: rule ? fields.fill(rule) : fields,
+    };
     task.clear();
   }
 
@@ -167,14 +175,33 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
     task.clear();
   }
 
+  /**
+   * @param {NonNullable<typeof opened>} draft
+   * @param {string} subject
+   */
+  async function save({ who, rule, fields }, subject) {
+    const { kind, name } = parseSubject(subject);
+    const current = (await admin.fetchAccess()).rules.find((other) => {
+      const parsed = parseSubject(other.subject);
+      const isSame =
+        foldName(other.who) === foldName(who) && parsed.kind === kind && parsed.name === name;
+      return isSame && !other.implied;
+    });
+    const { access } = changesToSave("rule", {
+      opened: rule && !rule.implied ? { access: String(rule.access) } : undefined,
+      wanted: { access: fields.access },
+      current,
+    });
+    if (access) await admin.setRule({ who, subject, access });
+  }
+
   /** @param {NonNullable<typeof opened>} draft */
   function renderForm(draft) {
     const { mode, fields } = draft;
     const submit = async () => {
       const { who } = draft;
       const subject = fields.readSubject();
-      if (mode !== "check")
-        return admin.setRule({ who, subject, access: fields.access }).then(close);
+      if (mode !== "check") return save(draft, subject).then(close);
       const { allowed, reason } = await admin.checkAccess({
         who,
         subject,
@@ -207,7 +234,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
 
   /** @param {Readonly<RuleInfo>} rule */
   function describe(rule) {
-    const { who, subject, access, by, warning } = rule;
+    const { who, subject, access, by } = rule;
     const key = `${who} ${subject}`;
     const prompt = {
       question: "Delete this rule?",
@@ -220,7 +247,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
       name: who === "everyone" ? "Everyone" : h("bdi", {}, displayName(state, who)),
       cells: [
         describeAccess(access, subject),
-        warning ? status("warn", rephrase(`${who} ${warning}`)) : describeSubject(subject),
+        renderWarnings(rule) || describeSubject(subject),
         soft(by ? displayName(state, by) : "–"),
       ],
       actions: state.isAdmin

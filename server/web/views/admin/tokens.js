@@ -8,6 +8,7 @@
 /** @import { Section } from "./page.js" */
 
 import { displayName, foldName, otherSessions } from "../../core/people.js";
+import { warningText } from "../../core/warnings.js";
 import { capitalize, formatRelative } from "../../lib/format.js";
 import { searchForm } from "../../lib/text.js";
 import { h } from "../../lib/tree.js";
@@ -19,6 +20,7 @@ import {
   input,
   line,
   listingNote,
+  renderWarnings,
   section,
   segments,
   select,
@@ -27,7 +29,6 @@ import {
   submitButton,
   textButton,
 } from "../controls.js";
-import { rephrase } from "../delivery/descriptions.js";
 import { HINTS } from "../hints.js";
 import { Task } from "../requests.js";
 import { isProgram, lastSeen } from "./people.js";
@@ -51,9 +52,6 @@ const SCOPES = [
 /** @param {readonly Child[]} lines */
 const renderLines = (lines) => h("ul", {}, ...lines.map((text) => h("li", {}, text)));
 
-/** @param {string} [warning] What a token or a program cannot do despite its permissions. */
-const renderWarning = (warning) => warning && status("warn", rephrase(`it ${warning}`));
-
 /** @param {string | null} [timestamp] */
 function describeExpiry(timestamp) {
   if (!timestamp) return "Never";
@@ -65,8 +63,8 @@ function describeExpiry(timestamp) {
  * @param {Actions["admin"]} admin
  */
 export async function endOtherSessions(admin) {
-  const warning = rephrase((await admin.endOtherSessions()) ?? "");
-  return status(warning ? "warn" : "good", `Your other sessions have ended. ${warning}`);
+  await admin.endOtherSessions();
+  return status("good", "Your other sessions have ended.");
 }
 
 /** @type {Section} */
@@ -124,7 +122,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
     const create = async () => {
       const { of, label, expires } = draft;
       const can = isRestricted ? `${fields.access}=${fields.readSubject()}` : undefined;
-      const args = { of, label, expires: expires || undefined, can, dry_run: false };
+      const args = { of, label, expires: expires || undefined, can };
       const created = await admin.createToken(args);
       token = null;
       const end = created.expires_at;
@@ -138,7 +136,6 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           end ? status("warn", `It expires ${formatRelative(end)}.`) : "It does not expire.",
         ),
         copyable(created.token ?? ""),
-        renderWarning(created.warning),
       );
     };
     return form(
@@ -161,15 +158,14 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
   function describeProgram({ name, role }) {
     const rules = state.admin.access.rules.filter(({ who }) => foldName(who) === foldName(name));
     const permissions = rules.map(
-      ({ access, subject, warning }) =>
-        renderWarning(warning) || describePermission(access, subject),
+      (rule) => renderWarnings(rule) || describePermission(rule.access, rule.subject),
     );
     if (role !== "user") permissions.unshift(`What ${role}s may`);
     const remove = () => {
       const task = programs.open(name);
       return task.run(async () => {
-        const { warning } = await admin.deleteAccount({ name, dry_run: true });
-        const consequence = `Its tokens stop working at once. ${rephrase(warning ?? "")}`;
+        const preview = await admin.deleteAccount({ name, dry_run: true });
+        const consequence = `Its tokens stop working at once. ${warningText(preview)}`;
         const prompt = { question: `Delete ${name}?`, consequence, answer: "Delete" };
         return task.ask(prompt, async () => void (await admin.deleteAccount({ name })));
       });
@@ -203,11 +199,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
       answer: "Delete",
     };
     // The row disappears, so the outcome is shown above the table.
-    const revoke = () =>
-      tokenTask.run(async () => {
-        const warning = await admin.revokeToken(id);
-        return warning && status("warn", rephrase(`the token is deleted, but ${warning}`));
-      });
+    const revoke = () => tokenTask.run(() => admin.revokeToken(id));
     return {
       key: id,
       name: h("bdi", {}, displayName(state, account)),
@@ -223,7 +215,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           "div",
           {},
           permissions ? renderLines(permissions) : soft("Same as the account"),
-          renderWarning(info.warning),
+          renderWarnings(info),
         ),
         soft(created_at && capitalize(formatRelative(created_at))),
         soft(

@@ -1,10 +1,11 @@
 // The page of a channel's settings: its topic, its retention, its members and its deletion.
 
+/** @import { Child } from "../../lib/tree.js" */
 /** @import { ChannelInfo, MembersReply } from "../../core/protocol.js" */
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "../delivery/pane.js" */
 
-import { describeRetention, isShorter, parseRetention } from "../../core/channels.js";
+import { describeRetention, parseRetention } from "../../core/channels.js";
 import { channelKey, isHub, previewUrl } from "../../core/names.js";
 import { displayName, isOwnAccount } from "../../core/people.js";
 import { pluralize } from "../../lib/format.js";
@@ -29,6 +30,15 @@ import { offerPeople, Picker, personItem } from "../delivery/pickers.js";
 import { HINTS } from "../hints.js";
 import { freshness, Query, Task } from "../requests.js";
 
+/**
+ * The state of one of the page's forms.
+ * @template {object} Fields
+ * @typedef {object} Edit
+ * @property {Task} task
+ * @property {Fields} fields Those that the user has changed.
+ * @property {ChannelInfo} [opened] The channel as it was displayed before the first change.
+ */
+
 /** Spelled as the hub prints them. */
 const PERIODS = ["forever", "1year", "6months", "30days", "7days"];
 const SIZES = ["4.0MiB", "256.0MiB", "1.0GiB", ""];
@@ -44,8 +54,10 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
   const deletionTask = new Task();
   const table = new Table("channel-members", ["User name"]);
   const picker = new Picker(redraw);
-  /** The fields that the user has changed. @type {{ topic?: string, period?: string, size?: string }} */
-  const edits = {};
+  /** @type {Edit<{ topic?: string }>} */
+  const topicEdit = { task: topicTask, fields: {} };
+  /** @type {Edit<{ period?: string, size?: string }>} */
+  const retentionEdit = { task: retentionTask, fields: {} };
   /** @type {string[]} */
   let newMembers = [];
   let changeCount = 0;
@@ -59,16 +71,28 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
 
   /**
    * Returns the props that record the input of a field.
-   * @param {keyof typeof edits} field
-   * @param {Task} task
+   * @param {Edit<Record<string, string | undefined>>} edit
+   * @param {string} field
+   * @param {ChannelInfo} info
    */
-  const recording = (field, task) => ({
+  const recording = (edit, field, info) => ({
     /** @param {Event} event */
     oninput({ target }) {
-      edits[field] = /** @type {HTMLInputElement} */ (target).value;
-      task.clear();
+      edit.opened ??= info;
+      edit.fields[field] = /** @type {HTMLInputElement} */ (target).value;
+      edit.task.clear();
     },
   });
+
+  /**
+   * Lets a form that has been saved show the hub's settings again.
+   * @param {Edit<object>} edit
+   */
+  async function finish(edit) {
+    settings.value = await channels.fetchSettings(name);
+    Object.assign(edit, { fields: {}, opened: undefined });
+    return status("good", "Saved");
+  }
 
   /**
    * @param {ChannelInfo} info
@@ -76,10 +100,14 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
    */
   function renderTopic(info, { may_write }) {
     if (!may_write) return line("Topic", singleLine(info.topic) || soft("None"));
-    const topic = edits.topic ?? info.topic;
-    const props = { ...recording("topic", topicTask), size: 56, autocapitalize: "sentences" };
+    const topic = topicEdit.fields.topic ?? info.topic;
+    const props = { ...recording(topicEdit, "topic", info), size: 56, autocapitalize: "sentences" };
+    const saveTopic = async () => {
+      await channels.setTopic(topicEdit.opened ?? info, topic);
+      return finish(topicEdit);
+    };
     return form(
-      { submit: () => topicTask.run(() => save(channels.setTopic(name, topic))) },
+      { submit: () => topicTask.run(saveTopic) },
       line(
         "Topic",
         inline(
@@ -95,13 +123,13 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
    * @param {ChannelInfo} info
    * @param {MembersReply} membership
    */
-  function renderRetention({ retention, durable }, { may_set_retention }) {
+  function renderRetention(info, { may_set_retention }) {
+    const { retention, durable } = info;
     const summary = h("p", {}, `Messages are kept ${describeRetention(retention)}.`);
     if (!may_set_retention) return line("History", summary);
 
     const current = parseRetention(retention);
-    const draft = { period: edits.period ?? current.period, size: edits.size ?? current.size };
-    const keep = draft.size ? `${draft.period}/${draft.size}` : draft.period;
+    const draft = { ...current, ...retentionEdit.fields };
     /** @type {Options} */
     const periods = [...new Set([...PERIODS, current.period])].map((it) => [
       it,
@@ -112,28 +140,29 @@ export function channelSettingsPage({ state, actions: { channels } }, redraw) {
       it,
       it ? describeRetention(`/${it}`) : "of any size",
     ]);
-    const work = () => save(channels.setRetention(name, keep, true));
     const prompt = {
       question: "Shorten the history?",
       consequence: "Older messages are deleted for good.",
       answer: "Shorten",
     };
     const isChanged = draft.period !== current.period || draft.size !== current.size;
-    const ask = () => retentionTask.ask(prompt, work);
-    // Even a longer period can delete messages, because the default one spares those of people.
-    const askIfLossy = async () => {
-      const change = channels.setRetention(name, keep, false);
-      return (await change) ? save(change) : ask();
+    /**
+     * @param {boolean} force
+     * @returns {Promise<Child>}
+     */
+    const saveRetention = async (force) => {
+      const { opened = info, fields } = retentionEdit;
+      if (await channels.setRetention(opened, fields, force)) return finish(retentionEdit);
+      return retentionTask.ask(prompt, () => saveRetention(true));
     };
-    const submit = () => (isShorter(keep, retention) ? ask() : retentionTask.run(askIfLossy));
     return form(
-      { submit },
+      { submit: () => retentionTask.run(() => saveRetention(false)) },
       line(
         "History",
         inline(
           "Keep messages",
-          select(draft, "period", "Period", periods, recording("period", retentionTask)),
-          select(draft, "size", "Size limit", sizes, recording("size", retentionTask)),
+          select(draft, "period", "Period", periods, recording(retentionEdit, "period", info)),
+          select(draft, "size", "Size limit", sizes, recording(retentionEdit, "size", info)),
           isChanged && submitButton("Save history"),
         ),
         hint(

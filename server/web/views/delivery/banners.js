@@ -94,6 +94,7 @@ export class PagingBanners {
     return delivery.silences.items
       .filter(({ channel }) => covers(channel))
       .filter(({ hours, since }) => !hours || Date.parse(since) <= Date.now())
+      .sort((a, b) => Date.parse(b.until) - Date.parse(a.until))
       .slice(0, MAX_SILENCES)
       .map(({ channel, by, reason, since, until }) => {
         const from = Date.parse(since) > Date.now() ? ` from ${formatMoment(since)}` : "";

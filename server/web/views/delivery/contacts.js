@@ -6,6 +6,7 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 
+import { changesToSave } from "../../core/edits.js";
 import { adminUrl, contactsUrl, isLoopbackUrl } from "../../core/names.js";
 import { displayName, foldName, isOwnAccount } from "../../core/people.js";
 import { hoursArguments, parseHours } from "../../core/schedules.js";
@@ -41,13 +42,7 @@ import { DeviceControl } from "../device-control.js";
 import { HINTS } from "../hints.js";
 import { renderQrCode } from "../qr-code.js";
 import { Query, Task } from "../requests.js";
-import {
-  canBePaged,
-  describeConditions,
-  describeDelay,
-  describeMethods,
-  rephrase,
-} from "./descriptions.js";
+import { canBePaged, describeConditions, describeDelay, describeMethods } from "./descriptions.js";
 import { noticeView } from "./editor.js";
 import { OUTSIDE_KINDS, TargetFields, targetName } from "./pickers.js";
 
@@ -141,13 +136,30 @@ function renderState({ kind, state, last_error_at = "", waiting }) {
   }
 }
 
+/** @param {Contact} contact */
+const createDraft = (contact) => ({
+  contact,
+  label: contact.label ?? "",
+  after: String(contact.after_s),
+  priority: String(contact.priority ?? 1),
+  hours: parseHours(contact),
+});
+
+/** @param {ReturnType<typeof createDraft>} draft */
+const settingsOf = ({ label, after, priority, hours }) => ({
+  label,
+  after: `${after}s`,
+  priority,
+  ...hoursArguments(hours),
+});
+
 /** One contact method, with its forms. */
 class MethodRow {
   #state;
   #actions;
   #task = new Task();
   #verification = { code: "" };
-  /** @type {{ label: string, after: string, priority: string, hours: ReturnType<typeof parseHours> } | null} */
+  /** @type {ReturnType<typeof createDraft> | null} */
   #draft = null;
   #showsActions = false;
 
@@ -159,7 +171,7 @@ class MethodRow {
 
   /** @param {Contact} contact */
   render(contact) {
-    const { id, kind, label, added_by, after_s, last_success_at, priority } = contact;
+    const { id, kind, label, added_by, after_s, last_success_at } = contact;
     const name = singleLine(label ?? addressOf(contact));
     const facts = [
       KINDS[kind]?.description ?? targetName(kind),
@@ -169,12 +181,7 @@ class MethodRow {
     ];
     const success = kind === "ntfy" ? "Reached the app" : "Accepted by the service";
     const edit = () => {
-      const values = {
-        label: label ?? "",
-        after: String(after_s),
-        priority: String(priority ?? 1),
-      };
-      this.#draft = { ...values, hours: parseHours(contact) };
+      this.#draft = createDraft(contact);
     };
     const toggle = () => {
       this.#showsActions = !this.#showsActions;
@@ -225,7 +232,7 @@ class MethodRow {
         () => oncall.contact({ action: "delete", target, dry_run: true }),
         async () => {
           if (id === this.#state.device.contactId) await device.disable();
-          else await oncall.contact({ action: "delete", target, dry_run: false });
+          else await oncall.contact({ action: "delete", target });
         },
       );
     const test = () => this.#task.test(() => oncall.contact({ action: "test", target }));
@@ -295,9 +302,14 @@ class MethodRow {
     };
     const submit = () =>
       this.#task.run(async () => {
-        const { label, after, priority, hours } = draft;
-        const options = { label, after: `${after}s`, priority, ...hoursArguments(hours) };
-        await this.#actions.oncall.contact({ action: "add", target: String(id), ...options });
+        const { oncall } = this.#actions;
+        const current = await oncall.fetchContact(draft.contact);
+        const changes = changesToSave("contact method", {
+          opened: settingsOf(createDraft(draft.contact)),
+          wanted: settingsOf(draft),
+          current: current && settingsOf(createDraft(current)),
+        });
+        await oncall.contact({ action: "add", target: String(id), ...changes });
         close();
       });
     return form(
@@ -428,20 +440,16 @@ export function contactsPage(context, redraw) {
       addition.run(async () => {
         const target = kind === "ntfy" ? draft.phone : fields.read();
         if (!target) return null;
-        // A method that is already in the list keeps its delay.
-        const after = draft.after === "0" ? undefined : `${draft.after}s`;
-        const reply = await actions.oncall.contact({
-          action: "add",
-          person,
-          target,
-          after,
-          dry_run: false,
-        });
+        const reply = await actions.oncall.contact({ action: "add", person, target });
+        // A method that was already in the list keeps its delay.
+        if (reply.created && draft.after !== "0") {
+          const after = `${draft.after}s`;
+          await actions.oncall.contact({ action: "add", target: reply.contact.id, after });
+        }
         fields.address = "";
         if (reply.topic_url) return renderTopicLink(actions, reply.topic_url);
         if (kind === "ntfy") return status("warn", HINTS.contactMethod.ntfyExists);
         if (reply.secret) return secretNotice(reply.secret);
-        if (reply.warning) return status("warn", rephrase(reply.warning));
         if (reply.code_sent) return status("good", "A code is on its way. Enter it above.");
         return status("good", reply.created ? "Added." : "That method was already in the list.");
       });

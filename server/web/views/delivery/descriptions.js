@@ -6,7 +6,7 @@
 /** @import { StepInfo } from "../../core/protocol.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
-import { channelTitle, HEALTH_CHANNEL } from "../../core/names.js";
+import { channelTitle } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, localZone, parseSimpleCron } from "../../core/schedules.js";
 import { MONTH_S, YEAR_S } from "../../lib/constants.js";
@@ -16,7 +16,6 @@ import {
   formatInterval,
   formatList,
   formatMoment,
-  localizeTimes,
   pluralize,
 } from "../../lib/format.js";
 
@@ -392,17 +391,3 @@ export function describeEdits(state, before, after) {
   const removed = configuredSteps(before).length - configuredSteps(after).length;
   return removed > 0 ? [...edits, `It will have ${pluralize(removed, "step")} less.`] : edits;
 }
-
-/**
- * Adapts the hub's warning or error to a page: with local times, and without advice on commands.
- * @param {string} text
- */
-export const rephrase = (text) =>
-  localizeTimes(text)
-    .replaceAll(HEALTH_CHANNEL, channelTitle)
-    .replace(/^.+/gm, capitalize)
-    .replace(/rotation:(\S+)\+1/g, "the backup for $1")
-    .replace(/contact verify \d+/, "“Send it again”")
-    .replace(/hubbub monitor regenerate [^)]+/g, "“Replace ping URL” under Monitors")
-    .replace(/hubbub token create [^)]+/g, "“New token”, then “Delete” under Tokens")
-    .replace(/ \(hubbub [^)]+\)/g, "");

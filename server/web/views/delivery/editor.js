@@ -1,5 +1,6 @@
 // The frame that the editors of policies and rotations share: a form beside its preview.
 
+/** @import { Warned } from "../../core/warnings.js" */
 /** @import { Child } from "../../lib/tree.js" */
 /** @import { PageView } from "./pane.js" */
 /** @import { Task } from "../requests.js" */
@@ -49,7 +50,7 @@ export const noticeView = (...content) => ({
  * @param {string} editor.noun
  * @param {string} editor.name Empty for a new record.
  * @param {Task} editor.task
- * @param {() => Promise<{ warning?: string }>} editor.dryRun
+ * @param {() => Promise<Warned>} editor.dryRun
  * @param {() => Promise<Child | void>} editor.save
  * @param {Child} editor.unsaved
  * @param {Child[]} editor.fields

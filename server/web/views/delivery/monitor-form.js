@@ -6,6 +6,7 @@
 /** @import { Options } from "../controls.js" */
 /** @import { ConditionDraft } from "./conditions.js" */
 
+import { changesToSave } from "../../core/edits.js";
 import {
   channelForAddress,
   channelOfTopic,
@@ -31,6 +32,7 @@ import {
   inline,
   input,
   line,
+  renderWarnings,
   segments,
   select,
   soft,
@@ -108,7 +110,12 @@ function timingOf(subject, saved) {
  * Says what the hub would make of the latest reading, or of a check.
  * @param {MonitorReply} reply
  */
-function renderVerdict({ monitor, reading, warning }) {
+function renderVerdict(reply) {
+  return h("div", {}, renderReading(reply), h("p", {}, renderWarnings(reply)));
+}
+
+/** @param {MonitorReply} reply */
+function renderReading({ monitor, reading, warning }) {
   if (!reading) return soft("There is no reading to judge yet.");
   const fields = fieldsOf(reading.data);
   if (monitor.probe && fields.get("ok") !== "true") {
@@ -133,7 +140,6 @@ function renderVerdict({ monitor, reading, warning }) {
     {},
     h("p", {}, summary),
     renderVerdicts(monitor, " (no such value in this reading)"),
-    warning && h("p", {}, status("warn", `Note that ${warning}.`)),
   );
 }
 
@@ -171,6 +177,8 @@ export class MonitorForm {
   #state;
   #actions;
   #saved;
+  /** @type {MonitorArgs | undefined} The arguments that the form of a saved monitor starts with. */
+  #opened;
   #draft;
   /** @type {ConditionDraft[]} */
   #conditions;
@@ -190,7 +198,7 @@ export class MonitorForm {
   #verdict;
 
   /**
-   * @param {ViewContext} context
+   * @param {Pick<ViewContext, "state" | "actions">} context
    * @param {() => void} redraw
    * @param {Monitor} [saved]
    * @param {{ channel: string, field: string }} [start] A field on which to add a condition.
@@ -222,6 +230,7 @@ export class MonitorForm {
     }));
     this.#suggestion = start;
     this.#isNested = saved && !start;
+    this.#opened = saved && this.#arguments();
   }
 
   get #address() {
@@ -576,6 +585,14 @@ export class MonitorForm {
     if (subject !== "address" && mode === "never" && !this.#conditions.length) {
       throw new Error("Add a condition, or choose how often a reading is expected.");
     }
-    return delivery.addMonitor(args);
+    if (!this.#saved) return delivery.addMonitor(args);
+
+    const found = await delivery.fetchMonitor(this.#name);
+    const context = { state: this.#state, actions: this.#actions };
+    // Without a monitor of its own, a device is still listed under its pattern.
+    const current =
+      found && !found.pattern ? new MonitorForm(context, () => {}, found).#arguments() : undefined;
+    const changes = changesToSave("monitor", { opened: this.#opened, wanted: args, current });
+    return delivery.addMonitor({ ...current, ...changes });
   }
 }

@@ -7,9 +7,11 @@
 /** @import { Page } from "./pane.js" */
 /** @import { Item } from "./pickers.js" */
 
+import { changesToSave } from "../../core/edits.js";
 import { contactsUrl, kindOf, matchesPattern, policyUrl } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { groupChannels, hoursArguments, parseHours, toLocalInput } from "../../core/schedules.js";
+import { warningText } from "../../core/warnings.js";
 import {
   capitalize,
   formatInterval,
@@ -31,6 +33,7 @@ import {
   line,
   listingNote,
   priorityLine,
+  renderWarnings,
   secretNotice,
   section,
   select,
@@ -53,7 +56,6 @@ import {
   groupProblems,
   obstaclePredicate,
   PRIORITY_OPTIONS,
-  rephrase,
   rotationOf,
 } from "./descriptions.js";
 import { checkName, editorView, nameLine, noticeView } from "./editor.js";
@@ -117,11 +119,48 @@ function renderReach(state, entry, { waits_until }, start) {
   return h("p", {}, h("b", {}, name), small(capitalize([...new Set(methods)].join(", "))));
 }
 
+/** @param {DeepReadonly<PolicyInfo> | undefined} policy */
+const createDraft = (policy) => ({
+  name: policy?.name ?? "",
+  channels: groupChannels(policy?.channels ?? []),
+  priority: String(policy?.priority ?? 1),
+  hours: parseHours(policy ?? {}),
+  repeat: String(policy?.repeat_s ?? "auto"),
+  ackTimeout: String(policy?.ack_timeout_s ?? "off"),
+});
+
+/** @param {DeepReadonly<PolicyInfo>} policy */
+const stepsOf = (policy) =>
+  configuredSteps(policy).map(({ after_s, recipients }) => ({
+    after: String(after_s),
+    recipients: [...new Set(recipients.map(({ recipient }) => recipient))],
+  }));
+
+/**
+ * Returns the arguments of `policy set` that state everything in a form.
+ * @param {ReturnType<typeof createDraft>} draft
+ * @param {Pick<StepDraft, "after" | "recipients">[]} steps
+ */
+const settingsOf = ({ channels, priority, hours, repeat, ackTimeout }, steps) => ({
+  channels: channels.flatMap((group) => group.split(",")),
+  priority,
+  ...hoursArguments(hours),
+  repeat: repeat === "auto" ? repeat : `${repeat}s`,
+  ack_timeout: ackTimeout === "off" ? ackTimeout : `${ackTimeout}s`,
+  steps: steps.map(({ after, recipients }) => `${after}s=${recipients.join(",")}`),
+});
+
+/** @param {DeepReadonly<PolicyInfo> | undefined} policy */
+const storedSettings = (policy) => policy && settingsOf(createDraft(policy), stepsOf(policy));
+
 class PolicyEditor {
   #state;
   #actions;
   #redraw;
+  /** The policy when the editor was opened. */
   #saved;
+  /** @type {PolicyInfo | undefined} The policy as the hub last had it. */
+  #current;
   #draft;
   #channelPicker;
   /** @type {StepDraft[]} */
@@ -150,18 +189,10 @@ class PolicyEditor {
     this.#saved = saved;
     this.#channelPicker = new Picker(redraw);
     this.#preview = new Query(redraw);
-    this.#draft = {
-      name: saved?.name ?? "",
-      channels: groupChannels(saved?.channels ?? []),
-      priority: String(saved?.priority ?? 1),
-      hours: parseHours(saved ?? {}),
-      repeat: String(saved?.repeat_s ?? "auto"),
-      ackTimeout: String(saved?.ack_timeout_s ?? "off"),
-    };
+    this.#draft = createDraft(saved);
     if (saved?.priority === 5) this.#sample.priority = "5";
-    this.#steps = (saved ? configuredSteps(saved) : [{ after_s: 0, recipients: [] }]).map((step) =>
-      this.#createStep(step.after_s, [...new Set(step.recipients.map((it) => it.recipient))]),
-    );
+    const steps = saved ? stepsOf(saved) : [{ after: "0", recipients: [] }];
+    this.#steps = steps.map((step) => this.#createStep(step));
   }
 
   render() {
@@ -176,7 +207,8 @@ class PolicyEditor {
 
     const samples = this.#sampleChannels();
     if (!samples.includes(this.#sample.channel)) this.#sample.channel = samples[0] ?? "";
-    const inputs = [this.#draft, this.#stepArguments(), this.#sample, freshness(this.#state)];
+    const steps = this.#steps.map(({ after, recipients }) => [after, recipients]);
+    const inputs = [this.#draft, steps, this.#sample, freshness(this.#state)];
     const { value } = this.#preview.follow(inputs, () => this.#fetchPreview());
     const edits = value ? this.#describeChanges(value) : [];
     return editorView({
@@ -196,10 +228,10 @@ class PolicyEditor {
 
   /** @param {PolicyReply} reply */
   #describeChanges({ policy, changes }) {
-    if (!this.#saved || !changes.length) return [];
-    const edits = describeEdits(this.#state, this.#saved, policy);
+    if (!this.#current || !changes.length) return [];
+    const edits = describeEdits(this.#state, this.#current, policy);
     // Only the hub sees some changes, such as another URL on the same host.
-    return edits.length ? edits : changes.map((change) => `${rephrase(change)}.`);
+    return edits.length ? edits : changes.map((change) => `${capitalize(change)}.`);
   }
 
   get #isDefault() {
@@ -227,22 +259,15 @@ class PolicyEditor {
   #leave = () => this.#actions.navigation.navigate("/?oncall");
 
   /**
-   * @param {number} seconds
-   * @param {string[]} recipients
+   * @param {Pick<StepDraft, "after" | "recipients">} step
    * @returns {StepDraft}
    */
-  #createStep(seconds, recipients) {
-    const picker = new Picker(this.#redraw);
-    return { key: this.#stepCount++, after: String(seconds), recipients, picker };
-  }
-
-  #stepArguments() {
-    return this.#steps.map(({ after, recipients }) => `${after}s=${recipients.join(",")}`);
+  #createStep(step) {
+    return { ...step, key: this.#stepCount++, picker: new Picker(this.#redraw) };
   }
 
   /** @param {Pick<PolicyArgs, "dry_run" | "preview">} [options] */
   async #set(options) {
-    const { name, channels, priority, hours, repeat, ackTimeout } = this.#draft;
     const early = this.#steps.findIndex(
       ({ after }, index) => Number(after) <= Number(this.#steps[index - 1]?.after ?? -1),
     );
@@ -258,18 +283,15 @@ class PolicyEditor {
       const field = `step ${this.#steps.indexOf(this.#target.step)}`;
       throw new FieldError(field, "Add the outside target to its step, or discard it.");
     }
-    return this.#actions.oncall.policy({
-      action: "set",
-      name,
-      channels: channels.flatMap((group) => group.split(",")),
-      priority,
-      ...hoursArguments(hours),
-      repeat: repeat === "auto" ? repeat : `${repeat}s`,
-      ack_timeout: ackTimeout === "off" ? ackTimeout : `${ackTimeout}s`,
-      steps: this.#stepArguments(),
-      dry_run: false,
-      ...options,
+    const { name } = this.#draft;
+    const wanted = settingsOf(this.#draft, this.#steps);
+    this.#current = await this.#actions.oncall.fetchPolicy(name);
+    const changes = changesToSave("policy", {
+      opened: storedSettings(this.#saved),
+      wanted,
+      current: storedSettings(this.#current),
     });
+    return this.#actions.oncall.policy({ action: "set", name, ...changes, ...options });
   }
 
   async #fetchPreview() {
@@ -332,7 +354,7 @@ class PolicyEditor {
     ]);
     const add = () => {
       const seconds = Number(this.#steps.at(-1)?.after) + NEW_STEP_DELAY_S;
-      this.#steps.push(this.#createStep(seconds, []));
+      this.#steps.push(this.#createStep({ after: String(seconds), recipients: [] }));
     };
     return section(
       { title: "Who is paged", note: HINTS.policy.steps },
@@ -487,10 +509,10 @@ class PolicyEditor {
       : "Its alerts will follow the next most specific policy.";
     const remove = () =>
       task.run(async () => {
-        const { warning = "" } = await oncall.policy({ action: "delete", name, dry_run: true });
-        const consequence = `${effect} ${rephrase(warning)}`;
+        const preview = await oncall.policy({ action: "delete", name, dry_run: true });
+        const consequence = `${effect}\n${warningText(preview)}`;
         return task.ask({ question: `${answer} the policy ${name}?`, consequence, answer }, () =>
-          oncall.policy({ action: "delete", name, dry_run: false }).then(this.#leave),
+          oncall.policy({ action: "delete", name }).then(this.#leave),
         );
       });
     const hasTargets = saved.steps.some(({ recipients }) => recipients.some((it) => it.target));
@@ -535,7 +557,7 @@ class PolicyEditor {
       return [...top, h("p", { class: "outcome", role: "status" }, text)];
     }
 
-    const { policy, follows, problems, warning } = value;
+    const { policy, follows, problems } = value;
     const opensAt = sample.at ? Date.parse(sample.at) : Date.now();
     const awaited = awaitedStep(policy.steps);
     const steps = policy.steps.map((step, index) => {
@@ -557,7 +579,8 @@ class PolicyEditor {
     const outcomes = groupProblems(problems).map(({ worst }) =>
       status("warn", `${describeObstacle(state, worst)}. ${describeImpact(worst)}`),
     );
-    if (warning) outcomes.unshift(status("warn", rephrase(warning)));
+    const warnings = renderWarnings(value);
+    if (warnings) outcomes.unshift(warnings);
     else if (policy.unused) outcomes.unshift(status("warn", HINTS.policy.unused));
     if (!outcomes.length) {
       outcomes.push(status("good", "Somebody can be paged at all times in the next two weeks."));

@@ -5,6 +5,7 @@
 /** @import { Options } from "../controls.js" */
 /** @import { Page } from "./pane.js" */
 
+import { changesToSave } from "../../core/edits.js";
 import { displayName } from "../../core/people.js";
 import { DAYS, hoursArguments, localZone, parseHours } from "../../core/schedules.js";
 import { MONTH_S } from "../../lib/constants.js";
@@ -19,6 +20,7 @@ import {
   input,
   line,
   listingNote,
+  renderWarnings,
   section,
   segments,
   select,
@@ -29,7 +31,7 @@ import {
 } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, Task } from "../requests.js";
-import { describeMethods, describeShiftLength, monthsOf, rephrase } from "./descriptions.js";
+import { describeMethods, describeShiftLength, monthsOf } from "./descriptions.js";
 import { checkName, editorView, nameLine, noticeView } from "./editor.js";
 import { offerPeople, Picker, personItem } from "./pickers.js";
 
@@ -56,6 +58,21 @@ function createDraft(saved) {
   };
 }
 
+/**
+ * Returns the arguments of `rotation set` that state everything in a form.
+ * @param {ReturnType<typeof createDraft>} draft
+ */
+const settingsOf = ({ people, every, day, time, tz, hours }) => ({
+  people,
+  every: `${every}s`,
+  from: [day, time].join(DAYS.includes(day) || !day ? " " : "T").trim(),
+  hours: hoursArguments(hours).hours,
+  tz,
+});
+
+/** @param {DeepReadonly<RotationInfo> | undefined} rotation */
+const storedSettings = (rotation) => rotation && settingsOf(createDraft(rotation));
+
 /** @type {Page} */
 export function rotationPage({ state, actions }, redraw) {
   const name = state.query.rotation ?? "";
@@ -66,6 +83,8 @@ export function rotationPage({ state, actions }, redraw) {
   const preview = new Query(redraw);
   /** @type {ReturnType<typeof createDraft> | undefined} */
   let loaded;
+  /** @type {ReturnType<typeof storedSettings>} */
+  let opened;
   /** The day of the hand-over, kept while the length of a shift has none. */
   let lastDay = "Mon";
   /** Until the user sets it, the time of a new rotation's hand-over is the start of its hours. */
@@ -78,19 +97,17 @@ export function rotationPage({ state, actions }, redraw) {
    * @param {ReturnType<typeof createDraft>} draft
    * @param {boolean} dry_run
    */
-  async function set({ people, every, day, time, tz, hours, applies, ...draft }, dry_run) {
+  async function set(draft, dry_run) {
     const error = nameError();
     if (error) throw new Error(error);
-    if (!people.length) throw new FieldError("people", "Add at least one person.");
+    if (!draft.people.length) throw new FieldError("people", "Add at least one person.");
+    const wanted = settingsOf(draft);
+    const current = storedSettings(await actions.oncall.fetchRotation(draft.name));
     return actions.oncall.rotation({
       action: "set",
       name: draft.name,
-      people,
-      every: `${every}s`,
-      from: [day, time].join(DAYS.includes(day) || !day ? " " : "T").trim(),
-      hours: hoursArguments(hours).hours,
-      tz,
-      immediately: applies === "now",
+      ...changesToSave("rotation", { opened, wanted, current }),
+      immediately: draft.applies === "now",
       dry_run,
     });
   }
@@ -179,7 +196,8 @@ export function rotationPage({ state, actions }, redraw) {
   }
 
   /** @param {RotationReply} reply */
-  function renderPreview({ rotation, changes, warning }) {
+  function renderPreview(reply) {
+    const { rotation, changes } = reply;
     const shifts = rotation.shifts.map((shift, index) =>
       h(
         "li",
@@ -204,14 +222,12 @@ export function rotationPage({ state, actions }, redraw) {
     else if (rotation.applies_at) {
       effect = `The edit applies from the next hand-over, ${formatMoment(rotation.applies_at)}.`;
     } else if (name) effect = "The edit applies at once.";
-    const trouble = rotation.unused
-      ? "It pages nobody until a policy uses it. After saving, you can add it to the default policy."
-      : warning && rephrase(warning);
+    const warnings = renderWarnings(reply);
     return [
       h("ol", { class: "events turns thread" }, ...shifts),
       h("h3", {}, "When you save"),
       h("p", { class: "soft", role: "status" }, effect),
-      trouble && h("p", { class: "outcome" }, status("warn", trouble)),
+      warnings && h("p", { class: "outcome" }, warnings),
     ];
   }
 
@@ -221,6 +237,7 @@ export function rotationPage({ state, actions }, redraw) {
     if (!rotations.isLoaded) return noticeView(listingNote(rotations));
     if (!state.isAdmin) return noticeView("Only admins can edit rotations.");
     if (name && !saved && !loaded) return noticeView(`There is no rotation named ${name}.`);
+    if (!loaded) opened = storedSettings(saved);
     loaded ??= createDraft(saved);
     const draft = loaded;
     if (!isTimeSet)

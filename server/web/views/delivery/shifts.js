@@ -16,6 +16,7 @@ import {
   toLocalInput,
   wallClock,
 } from "../../core/schedules.js";
+import { warningText } from "../../core/warnings.js";
 import { formatDays, formatMoment, formatPeriod } from "../../lib/format.js";
 import { classNames, h, icon } from "../../lib/tree.js";
 import {
@@ -40,7 +41,7 @@ import {
 } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { freshness, Query, Task } from "../requests.js";
-import { describeShiftLength, obstaclePredicate, rephrase, rotationOf } from "./descriptions.js";
+import { describeShiftLength, obstaclePredicate, rotationOf } from "./descriptions.js";
 
 /** @typedef {DeepReadonly<RotationInfo>} Rotation */
 /** @typedef {DeepReadonly<ShiftInfo>} Shift */
@@ -226,7 +227,9 @@ export class ShiftForm {
     if (!added) return soft("This changes nothing.");
     const name = displayName(this.#state, added.person);
     const text = `${name} will be on call from ${describePeriod(added)}`;
-    if (value.warning) return status("warn", `${text}.\n${rephrase(value.warning)}`);
+    // The first change is the override itself. The others are its side effects.
+    const effects = [...value.changes.slice(1), warningText(value)].filter(Boolean);
+    if (effects.length) return status("warn", [`${text}.`, ...effects].join("\n"));
     const methods = value.rotation.shifts.find((it) => it.person === added.person)?.methods;
     if (!methods) return soft(`${text}.`);
     return methods.length
@@ -243,7 +246,7 @@ export class ShiftForm {
     const end = Date.parse(extent === "part" ? until : shift.end);
     const seconds = Math.ceil((end - Date.parse(extent === "part" ? from : shift.start)) / 1000);
     if (!(seconds > 0)) throw new Error("Choose an end that is later than the start.");
-    const reply = await this.#oncall.rotation({
+    return this.#oncall.rotation({
       action: "override",
       name: rotation.name,
       people: [person],
@@ -252,9 +255,6 @@ export class ShiftForm {
       hours: hours || undefined,
       dry_run: isDryRun,
     });
-    // The first change is the override itself. The others are its side effects.
-    const warnings = [...reply.changes.slice(1), reply.warning];
-    return { ...reply, warning: warnings.filter(Boolean).join("\n") };
   }
 }
 

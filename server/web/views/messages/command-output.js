@@ -4,6 +4,7 @@
 /** @import { PolicyInfo } from "../../core/protocol.js" */
 /** @import { Tree } from "../../lib/tree.js" */
 
+import { warningText } from "../../core/warnings.js";
 import { formatDateTime, formatInterval } from "../../lib/format.js";
 import { isObject, MAX_PAYLOAD_LENGTH, sanitizePayload } from "../../lib/sanitize.js";
 import { singleLine, truncate } from "../../lib/text.js";
@@ -180,7 +181,13 @@ export function renderCommandOutput({ result, error }) {
   if (error) return h("p", { class: "error" }, truncate(error, MAX_PAYLOAD_LENGTH));
   if (typeof result === "string") return h("p", {}, truncate(result, MAX_PAYLOAD_LENGTH));
 
-  const tables = [];
+  const warnings = warningText(result ?? {})
+    .split("\n")
+    .filter(Boolean);
+  /** @type {Tree[]} */
+  const tables = warnings.map((line) =>
+    h("p", { class: "warning" }, formatValue(line, MAX_PAYLOAD_LENGTH)),
+  );
   /** @type {[string, string][]} */
   const pairs = [];
   const entries = Object.entries(result ?? {}).flatMap(([key, value]) =>
@@ -189,11 +196,7 @@ export function renderCommandOutput({ result, error }) {
       : [[key, value]],
   );
   for (const [key, value] of entries) {
-    if (key === "warning") {
-      const lines = `Warning: ${value}`.split("\n");
-      tables.push(...lines.map((line) => h("p", { class: "warning" }, formatValue(line))));
-      continue;
-    }
+    if (key === "warning") continue;
     if (key === "unchanged") {
       if (value) tables.push(h("p", { class: "remark" }, "Nothing changed"));
       continue;

@@ -1,0 +1,206 @@
+"""Tests that a form which was open does not overwrite a newer change.
+
+Usage: python3 forms.py http://127.0.0.1:7411 OPERATOR_TOKEN AXE_JS [SCREENSHOT_DIRECTORY]
+
+The hub must start without accounts. Needs the prerequisites of browser.py.
+"""
+
+import os
+import shutil
+import socket
+import sys
+
+from playwright.sync_api import expect, sync_playwright
+from support import DESKTOP, MailRelay, auditor, click, commander, expect_online, log_in, pick, serve
+
+HUB, OPERATOR_TOKEN = sys.argv[1:3]
+command = commander(HUB, OPERATOR_TOKEN)
+audit = auditor(*sys.argv[3:5])
+CONFLICT = "Somebody else has changed the same setting"
+
+
+def visit(page, path):
+    page.goto(f"{HUB}/{path}")
+    expect_online(page)
+
+
+def choose(page, label, value):
+    page.get_by_role("combobox", name=label, exact=True).select_option(value)
+
+
+def expect_outcome(page, text):
+    expect(page.locator(".task").filter(has_text=text)).to_be_visible()
+
+
+def policy_keeps_the_changes_of_others(page):
+    def stored():
+        return next((policy for policy in command("policies")["policies"] if policy["name"] == "ops"), None)
+
+    command("policy", action="set", name="ops", channels="ops", steps=["person:ann"])
+    visit(page, "?policy=ops")
+    choose(page, "Repeat every", "600")
+    command("policy", action="set", name="ops", steps=["person:ann", "5m=admins"])
+    click(page, "Save policy")
+    expect(page.get_by_role("link", name="New rotation")).to_be_visible()
+    assert (stored()["repeat_s"], len(stored()["steps"])) == (600, 2)
+
+    visit(page, "?policy=ops")
+    choose(page, "Repeat every", "900")
+    command("policy", action="set", name="ops", repeat="2m")
+    click(page, "Save policy")
+    expect_outcome(page, CONFLICT)
+    audit(page, "conflict")
+    assert stored()["repeat_s"] == 120
+
+    command("policy", action="delete", name="ops")
+    click(page, "Save policy")
+    expect_outcome(page, "has been deleted")
+    assert not stored()
+
+
+def rotation_keeps_its_new_people_and_shows_its_warning(page):
+    command("rotation", action="set", name="day", people=["ann"], tz="Europe/Berlin")
+    visit(page, "?rotation=day")
+    page.get_by_label("Time of the hand-over").fill("10:00")
+    command("rotation", action="set", name="day", people=["ann", "bob"])
+    click(page, "Save rotation")
+    expect(page.locator("#warning")).to_contain_text("day")
+    audit(page, "warning")
+    [rotation] = command("rotations")["rotations"]
+    assert (rotation["people"], rotation["from"], rotation["tz"]) == (["ann", "bob"], "Mon 10:00", "Europe/Berlin")
+
+
+def contact_method_keeps_its_new_priority(page):
+    visit(page, "?contacts")
+    page.get_by_role("button", name="Edit http").click()
+    page.get_by_label("Label").fill("Pager")
+    command("contact", action="add", person="ann", target=PAGER, priority=5)
+    click(page, "Save")
+    expect(page.get_by_role("button", name="Edit Pager")).to_be_visible()
+    assert command("contacts", person="ann")["contacts"][0]["priority"] == 5
+
+
+def route_is_neither_reverted_nor_replaced(page):
+    route = command("route", action="add", source="builds", target=PAGER)["route"]
+    visit(page, "?admin=routes")
+    click(page, "Edit")
+    page.get_by_text("Highest only").click()
+    command("route", action="set", route_id=route["id"], hours="8-22", tz="UTC")
+    click(page, "Save")
+    expect(page.get_by_role("button", name="New route")).to_be_visible()
+    [edited] = command("routes")["routes"]
+    assert (edited["priority"], edited["hours"]) == (5, "08:00-22:00"), edited
+
+    click(page, "New route")
+    pick(page, "Channel", "builds")
+    page.get_by_role("radio", name="Webhook").check()
+    page.get_by_label("URL").fill(PAGER)
+    click(page, "Add route")
+    expect_outcome(page, "already exists")
+    assert command("routes")["routes"] == [edited]
+
+
+def channel_settings_are_merged(page):
+    command("create", channel="plans", keep="30d/4MiB", topic="Old")
+    visit(page, "?channel=plans")
+    page.get_by_role("textbox", name="Topic").fill("Mine")
+    choose(page, "Period", "1year")
+    command("create", channel="plans", keep="30d/1GiB", topic="Theirs")
+    click(page, "Save topic")
+    expect_outcome(page, CONFLICT)
+    click(page, "Save history")
+    expect_outcome(page, "Saved")
+    [channel] = command("channels", match="plans")["channels"]
+    assert (channel["topic"], channel["retention"]) == ("Theirs", "1year/1.0GiB"), channel
+
+
+def provider_keeps_its_new_server(page):
+    command("provider", action="set", kind="mail", url=f"smtp://{RELAYS[0]}?tls=none", **{"from": "old@example.org"})
+    visit(page, "?admin=providers")
+    click(page, "Edit or test")
+    page.get_by_label("Send from").fill("new@example.org")
+    page.get_by_label("Your address, for the test").fill("ann@example.org")
+    command("provider", action="set", kind="mail", url=f"smtp://{RELAYS[1]}?tls=none")
+    click(page, "Save and send a test")
+    expect_outcome(page, "Accepted by")
+    [provider] = command("providers")["providers"]
+    assert provider["from"] == "new@example.org" and RELAYS[1] in provider["url"], provider
+
+
+def deleted_rule_stays_deleted(page):
+    command("allow", who="bob", subject="payroll", access="read")
+    visit(page, "?admin=tokens")
+    click(page.get_by_role("row").filter(has_text="payroll"), "Edit")
+    choose(page, "May", "read-write")
+    command("allow", who="bob", subject="payroll", access="default")
+    click(page, "Save rule")
+    expect_outcome(page, "has been deleted")
+
+
+def canceled_message_is_not_scheduled_again(page):
+    command("schedule", channel="plans", key="k", at="1h", data="tea")
+    visit(page, "plans")
+    click(page.locator(".scheduled"), "Edit")
+    command("cancel", channel="plans", key="k")
+    page.locator("textarea").first.fill("coffee")
+    page.keyboard.press("Enter")
+    expect(page.locator(".banner")).to_contain_text("Not saved")
+    assert command("schedules")["schedules"] == []
+
+
+def monitor_keeps_its_new_condition(page):
+    def stored():
+        return command("monitors", match="freezer")["monitors"]
+
+    command("monitor", action="add", channel="freezer", expect="temp < -15")
+    visit(page, "?monitors=freezer")
+    click(page, "Edit")
+    choose(page, "Priority", "5")
+    command("monitor", action="add", channel="freezer", expect="temp < -15", warn="battery > 15")
+    click(page, "Save")
+    expect(page.locator(".monitor-form")).to_have_count(0)
+    assert (stored()[0]["priority"], len(stored()[0]["conditions"])) == (5, 2), stored()
+
+
+def unmuting_restores_the_level(page):
+    visit(page, "plans")
+    level = page.locator("#conversation-level select")
+    level.select_option("all")
+    page.locator("textarea").first.fill("/mute")
+    page.keyboard.press("Enter")
+    expect(level).to_have_value("muted")
+    visit(page, "plans")
+    expect(level).to_have_value("muted")
+    page.locator("textarea").first.fill("/mute")
+    page.keyboard.press("Enter")
+    expect(level).to_have_value("all")
+    visit(page, "plans")
+    expect(level).to_have_value("all")
+
+
+# It accepts connections and never answers, so no delivery fails while the test runs.
+listener = socket.create_server(("127.0.0.1", 0))
+PAGER = "http://%s:%d/pager" % listener.getsockname()
+RELAYS = serve(MailRelay), serve(MailRelay)
+for name in "ann", "bob":
+    command("account", action="add", name=name, role="admin", password="correct-horse")
+    command("contact", action="add", person=name, target=PAGER)
+expect.set_options(timeout=30_000)
+with sync_playwright() as playwright:
+    browser = playwright.chromium.launch(executable_path=os.environ.get("CHROMIUM") or shutil.which("chromium"), args=["--no-sandbox"])
+    page = browser.new_page(viewport=DESKTOP, timezone_id="America/New_York")
+    log_in(page, HUB, "ann")
+    for step in (
+        policy_keeps_the_changes_of_others,
+        rotation_keeps_its_new_people_and_shows_its_warning,
+        contact_method_keeps_its_new_priority,
+        route_is_neither_reverted_nor_replaced,
+        channel_settings_are_merged,
+        provider_keeps_its_new_server,
+        deleted_rule_stays_deleted,
+        monitor_keeps_its_new_condition,
+        unmuting_restores_the_level,
+        canceled_message_is_not_scheduled_again,
+    ):
+        step(page)
+        print("ok", step.__name__)
