@@ -9,6 +9,7 @@ use crate::transport::addresses::{self, TLS, has_port, is_http};
 use crate::transport::tls::TlsSettings;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::limits::MAX_HEARTBEAT_S;
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{DEFAULT_CLIENT_ADDR, Fingerprint};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub struct Options {
     pub(crate) fallback_token: Option<TokenSource>,
     pub(crate) prefer_fallback_token: bool,
     pub(crate) agent: Option<String>,
+    pub(crate) zone: Option<ClientZone>,
     pub(crate) echo: bool,
     pub(crate) direct_messages: bool,
     pub(crate) connect_timeout: Duration,
@@ -69,6 +71,7 @@ impl Options {
             fallback_token: None,
             prefer_fallback_token: false,
             agent: None,
+            zone: None,
             echo: true,
             direct_messages: true,
             connect_timeout: Duration::from_secs(5),
@@ -226,6 +229,13 @@ impl Options {
     /// Sets the user agent shown by `whois`. Defaults to this library's name and version.
     pub fn agent(mut self, agent: impl Into<String>) -> Self {
         self.agent = Some(agent.into());
+        self
+    }
+
+    /// Sets the time zone, such as `Europe/Berlin`, in which the hub reads this client's times and
+    /// new hours, and words its replies. `None` leaves it to the hub. Defaults to this machine's.
+    pub fn time_zone(mut self, name: Option<&str>) -> Self {
+        self.zone = Some(ClientZone::new(name));
         self
     }
 

@@ -26,6 +26,7 @@ pub mod tenant;
 mod timestamp;
 pub mod token_bucket;
 mod topic;
+pub mod zone;
 
 pub use encoding::Encoding;
 pub use fingerprint::Fingerprint;

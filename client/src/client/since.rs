@@ -1,26 +1,27 @@
 //! The point in a channel's history from which a subscription replays messages.
 
+use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::quote;
-use hubbub_shared::{ProtocolError, clock, duration};
+use hubbub_shared::zone::ClientZone;
+use hubbub_shared::{ProtocolError, Timestamp, clock};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The starting point of a history replay. It is a point in time, an age, or a [`Cursor`], which
-/// points just past a given message.
+/// points just past a given message. A local time is parsed in this machine's zone.
 ///
 /// ```
 /// use hubbub_client::Since;
 /// use std::time::Duration;
 ///
 /// let ten_minutes_ago = Since::from(Duration::from_secs(600));
-/// for text in ["10m", "2026-05-01T09:30:00Z", "Ve5QRQ800H39"] {
+/// for text in ["10m", "yesterday 9:30", "2026-05-01T09:30:00Z", "Ve5QRQ800H39"] {
 ///     let since: Since = text.parse()?;
 /// }
-/// assert!("yesterday".parse::<Since>().is_err());
+/// assert!("3600".parse::<Since>().is_err());
 /// # let _ = ten_minutes_ago;
 /// # Ok::<(), hubbub_client::ProtocolError>(())
 /// ```
@@ -117,20 +118,15 @@ impl FromStr for Since {
     type Err = ProtocolError;
 
     fn from_str(text: &str) -> Result<Self, ProtocolError> {
-        if let Ok(cursor) = text.parse::<Cursor>() {
-            return Ok(cursor.into());
-        }
-        if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
-            return Ok(SystemTime::from(time).into());
-        }
-        duration::parse(text).map(Since::from).map_err(|_| {
-            let expected =
-                "a message ID, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-            ProtocolError::bad_argument(format!(
-                "invalid starting point {}: expected {expected}",
-                quote(text)
-            ))
-        })
+        // Times come first, because an age such as `2592000000ms` also has the form of an ID.
+        let when = match text.parse::<When>() {
+            Ok(When::Distance(age, None | Some(Tense::Past))) => return Ok(age.into()),
+            Ok(when) => when,
+            Err(error) => return text.parse::<Cursor>().map(Since::from).map_err(|_| error),
+        };
+        let zone = || ClientZone::system().rules();
+        let at = when.resolve(clock::timestamp(), Tense::Past, zone)?;
+        Ok((SystemTime::UNIX_EPOCH + at.since(Timestamp::EPOCH)).into())
     }
 }
 
@@ -181,7 +177,7 @@ mod tests {
         let hour = "1h".parse::<Since>().unwrap().to_string();
         let ms: u64 = hour.strip_suffix("ms").unwrap().parse().unwrap();
         assert!((3_600_000..3_660_000).contains(&ms), "{hour}");
-        for invalid in ["", "17", "yesterday", "Ve5QRQ800H3-"] {
+        for invalid in ["", "17", "someday", "Ve5QRQ800H3-"] {
             assert!(invalid.parse::<Since>().is_err(), "{invalid}");
         }
     }

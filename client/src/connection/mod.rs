@@ -26,6 +26,7 @@ use crate::transport::{addresses, dial, http};
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, pin_mut, select_biased};
 use hubbub_shared::protocol::event::{Closing, Incoming, ServerEvent};
 use hubbub_shared::protocol::reply::HelloReply;
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Code, ProtocolError, clock};
 use std::io;
 use std::net::SocketAddr;
@@ -675,6 +676,14 @@ fn hello(identity: LoginIdentity<'_>, options: &Options, follow_redirects: bool)
         if !value {
             line = line.flag(name, false);
         }
+    }
+    if let Some(zone) = options
+        .zone
+        .clone()
+        .unwrap_or_else(ClientZone::system)
+        .name()
+    {
+        line = line.text("tz", zone);
     }
     if let Some(seconds) = options.heartbeat {
         line = line.number("heartbeat", seconds);

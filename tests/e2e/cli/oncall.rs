@@ -192,11 +192,11 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
         "override",
         "ops",
         "--from",
-        "2060-01-09T18:00",
+        "2060-01-10T03:00",
         "--for",
         "1h",
     ]);
-    let expected = "bob is on call from Sat 10 Jan 2060 03:00 JST until";
+    let expected = "bob is on call from Sat 10 Jan 2060 at 03:00 JST until";
     assert!(added.ok().contains(expected), "{added:?}");
     let oncall = bob(&["oncall", "--at", "2060-01-10T03:30"]);
     let expected = "rotation ops: bob until Sat 10 Jan 2060 04:00 JST, cannot be paged";

@@ -196,7 +196,7 @@ fn since_replays_history() {
     expect_numbers(&mut since_age, 4..=4);
     since_id.finish().ok();
 
-    let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "yesterday"]);
+    let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "3600"]);
     assert!(
         invalid.failed(EXIT_USAGE).contains("an age such as 10m"),
         "{invalid:?}"

@@ -5,6 +5,7 @@ use hubbub_simulation::{HOUR, SECOND, World, simulate};
 use serde_json::json;
 
 simulate!(
+    unmuting_restores_the_level_on_any_device,
     message_waits_in_the_inbox_if_the_server_of_its_recipient_dies,
     message_for_the_wrong_server_reaches_the_account,
     inbox_copy_has_the_text_of_the_conversation,
@@ -55,4 +56,22 @@ fn inbox_copy_has_the_text_of_the_conversation(world: &World) {
     ann.call_json(msg("forged", "b")).ok();
     let token = alpha.token("bob");
     assert_eq!(alpha.login(&token).event().get("data"), "original");
+}
+
+fn unmuting_restores_the_level_on_any_device(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let token = f.token("root");
+    let set = |level: &str| {
+        let reply = f
+            .login(&token)
+            .call(&format!("conversation add ops notify={level}"));
+        reply.json()["conversations"][0]["notify"].clone()
+    };
+    for level in ["all", "mentions"] {
+        set(level);
+        assert_eq!(set("unmuted"), level);
+        set("muted");
+        set("muted");
+        assert_eq!(set("unmuted"), level);
+    }
 }

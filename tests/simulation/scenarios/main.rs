@@ -24,3 +24,4 @@ mod texts;
 mod upgrade;
 mod warnings;
 mod watch;
+mod zones;

@@ -19,6 +19,7 @@ use hubbub_console::render::{label_direct_channels, update_alerts};
 use hubbub_console::units::format_bytes;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::json as wire;
+use hubbub_shared::protocol::conversation::NotifyLevel;
 use serde::de::IgnoredAny;
 use serde_json::json;
 use std::collections::HashSet;
@@ -88,6 +89,7 @@ async fn try_query(client: &Client, query: &HubQuery) -> Result<QueryResult, Err
             notify,
             read,
         } => {
+            let notify = notify.map_or(NotifyLevel::UNMUTED, NotifyLevel::as_str);
             let args =
                 json!({ "action": "add", "channel": channel, "notify": notify, "read": read });
             QueryResult::Added(channel.clone(), client.command("conversation", args).await?)

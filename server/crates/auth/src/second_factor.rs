@@ -6,6 +6,7 @@
 use super::secrets::{constant_time_eq, hash_token, random_secret};
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::zone::ClientZone;
 use std::time::Duration;
 use totp_rs::{Builder, Secret, Totp};
 
@@ -68,11 +69,13 @@ impl SecondFactor {
     /// Creates a second factor from a `secret` in base 32, and returns it with its recovery codes.
     ///
     /// # Errors
-    /// `bad-argument` if the secret is invalid, or `code` is not its code at `now`.
+    /// `bad-argument` if the secret is invalid, or `code` is not its code at `now`, which the error
+    /// shows in `zone`.
     pub fn enroll(
         secret: &str,
         code: &str,
         now: Timestamp,
+        zone: &ClientZone,
     ) -> Result<(SecondFactor, Vec<String>), ProtocolError> {
         if parse_secret(secret).is_none() {
             return Err(ProtocolError::bad_argument(
@@ -86,7 +89,7 @@ impl SecondFactor {
         if factor.check(code, now) != CodeCheck::Accepted {
             return Err(ProtocolError::bad_argument(format!(
                 "wrong code; enter the six digits that the authenticator app shows now; {}",
-                clock_advice(now)
+                clock_advice(now, zone)
             )));
         }
 
@@ -143,13 +146,9 @@ impl SecondFactor {
 
 /// Returns the advice that follows every wrong code, given the hub's time. It does not say whether
 /// the code is right at another time, because that would give a guesser a code for later.
-pub fn clock_advice(now: Timestamp) -> String {
-    let minutes = now.unix_ms().div_euclid(60_000).rem_euclid(24 * 60);
-    format!(
-        "the app's clock must agree with the hub's, which reads {:02}:{:02} UTC",
-        minutes / 60,
-        minutes % 60
-    )
+pub fn clock_advice(now: Timestamp, zone: &ClientZone) -> String {
+    let now = zone.readable(now);
+    format!("the app's clock must agree with the hub's, which reads {now}")
 }
 
 /// Returns a generator of six digits every 30 seconds with HMAC-SHA-1, which every app supports.

@@ -2,14 +2,16 @@
 
 use super::error::HttpError;
 use bytes::Bytes;
-use charset::Charset;
 use hubbub_app::decode_words;
 use hubbub_shared::encoding::json::StringTracker;
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::lossy::{self, Charset};
 use hubbub_shared::message::alert;
+use hubbub_shared::zone::ClientZone;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Version, header};
+use mediatype::names::{CHARSET, JSON, MULTIPART, TEXT, x_::WWW_FORM_URLENCODED};
+use mediatype::{MediaType, ReadParams};
 use std::borrow::Cow;
 
 /// The maximum size in bytes of a body that is converted from another character set.
@@ -219,7 +221,7 @@ impl<'a> HttpRequest<'a> {
 
     /// Returns the decoded query parameters.
     pub(crate) fn query_pairs(&self) -> impl Iterator<Item = (Cow<'a, str>, Cow<'a, str>)> {
-        form_pairs(self.query.as_bytes())
+        form_pairs(self.query.as_bytes(), None)
     }
 
     /// Fails with 415 if the body is compressed, because it would be published as garbage.
@@ -234,27 +236,25 @@ impl<'a> HttpRequest<'a> {
         }
     }
 
-    /// Converts a body from the character set that `Content-Type` names. A body that is UTF-8 in spite
-    /// of its label stays as it is.
-    pub(crate) fn to_utf8(&self, body: Bytes) -> Bytes {
-        // UTF-16 can also be valid UTF-8, but then has control characters.
-        let is_utf8 = || str::from_utf8(&body).is_ok() && lossy::is_mostly_text(&body);
-        match self.charset() {
-            Some(charset) if body.len() <= MAX_DECODED_BYTES && !is_utf8() => {
-                charset.decode(&body).0.into_owned().into()
-            }
-            _ => body,
-        }
+    /// Returns the parsed `Content-Type` header.
+    pub(crate) fn media_type(&self) -> Option<MediaType<'a>> {
+        MediaType::parse(self.header("content-type")?).ok()
     }
 
-    /// Returns the character set of a text or of JSON, unless it is UTF-8.
-    fn charset(&self) -> Option<Charset> {
-        let content_type = self.header("content-type")?.to_ascii_lowercase();
-        let (media_type, label) = content_type.split_once("charset=")?;
-        let label = label.split(';').next()?.trim_matches('"');
-        let charset = Charset::for_label_no_replacement(label.as_bytes())?;
-        let is_text = media_type.starts_with("text/") || media_type.contains("json");
-        (is_text && charset.name() != "UTF-8").then_some(charset)
+    /// Converts a body to UTF-8 without a byte order mark, unless it is binary or may contain files.
+    /// Does not copy UTF-8.
+    pub(crate) fn to_utf8(&self, body: Bytes) -> Bytes {
+        let media_type = self.media_type();
+        let charset = media_type.as_ref().and_then(declared_charset);
+        let is_multipart = media_type.is_some_and(|media_type| media_type.ty == MULTIPART);
+        let is_binary = charset.is_none() && lossy::is_binary(&body);
+        if is_multipart || is_binary || body.len() > MAX_DECODED_BYTES {
+            return body;
+        }
+        match lossy::decode_as(&body, charset) {
+            Cow::Borrowed(text) => body.slice_ref(text.as_bytes()),
+            Cow::Owned(text) => text.into(),
+        }
     }
 
     /// Returns the hop count of a request that a route has sent. Fails with 400 if it is not a
@@ -264,6 +264,11 @@ impl<'a> HttpRequest<'a> {
             .map(str::parse)
             .transpose()
             .map_err(|_| HttpError::bad_request("Hubbub-Hops must be a number from 0 to 255"))
+    }
+
+    /// Returns the time zone in which the request's times are meant.
+    pub(crate) fn zone(&self) -> ClientZone {
+        ClientZone::new(self.header("time-zone"))
     }
 
     /// Returns `true` if a boolean parameter is present and set to a true value.
@@ -309,7 +314,7 @@ fn header_text(value: &HeaderValue) -> Option<&str> {
     Some(str::from_utf8(value.as_bytes()).ok()?.trim())
 }
 
-/// Decodes a header value sent as UTF-8, Latin-1 or RFC 2047 encoded words.
+/// Decodes a header value sent as UTF-8, Windows-1252 or RFC 2047 encoded words.
 fn decode_header(value: &[u8]) -> Cow<'_, str> {
     let text = lossy::decode(value.trim_ascii());
     if !text.contains("=?") {
@@ -318,20 +323,33 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
     decode_words(&text).into()
 }
 
-/// Returns the fields of a form or a query. Unlike [`form_urlencoded::parse`], it keeps the Latin-1
-/// characters of older devices.
-pub(crate) fn form_pairs(form: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+/// Returns the character set of a text, of JSON or of a form. Some libraries also declare one for
+/// binary types, where it means nothing.
+pub(crate) fn declared_charset(media_type: &MediaType<'_>) -> Option<Charset> {
+    let format = media_type.suffix.unwrap_or(media_type.subty);
+    if media_type.ty != TEXT && format != JSON && format != WWW_FORM_URLENCODED {
+        return None;
+    }
+    lossy::declared_charset(&media_type.get_param(CHARSET)?.unquoted_str())
+}
+
+/// Returns the fields of a form or a query. Unlike [`form_urlencoded::parse`], it accepts escaped
+/// bytes that are not UTF-8.
+pub(crate) fn form_pairs(
+    form: &[u8],
+    charset: Option<Charset>,
+) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
     let fields = form.split(|byte| *byte == b'&');
-    fields.filter(|field| !field.is_empty()).map(|field| {
+    fields.filter(|field| !field.is_empty()).map(move |field| {
         let (name, value) = field.split_at(memchr::memchr(b'=', field).unwrap_or(field.len()));
         (
-            decode_form_text(name),
-            decode_form_text(value.get(1..).unwrap_or_default()),
+            decode_form_text(name, charset),
+            decode_form_text(value.get(1..).unwrap_or_default(), charset),
         )
     })
 }
 
-fn decode_form_text(text: &[u8]) -> Cow<'_, str> {
+fn decode_form_text(text: &[u8], charset: Option<Charset>) -> Cow<'_, str> {
     if memchr::memchr2(b'+', b'%', text).is_none() {
         return lossy::decode(text);
     }
@@ -340,7 +358,9 @@ fn decode_form_text(text: &[u8]) -> Cow<'_, str> {
             .map(|&byte| if byte == b'+' { b' ' } else { byte }),
     );
     let bytes = Vec::from_iter(percent_encoding::percent_decode(&spaced));
-    lossy::decode(&bytes).into_owned().into()
+    // The form itself has been converted already, so only an 8-bit character set still applies.
+    let charset = charset.filter(|charset| charset.is_ascii_compatible());
+    lossy::decode_as(&bytes, charset).into_owned().into()
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use hubbub_shared::names::{ClientName, has_prefix, strip_hash, validate_channel_
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_FAILED_LOGINS, MAX_HEARTBEAT_S, MAX_MISSED_HEARTBEATS};
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Encoding, Op};
 use idempotency::IdempotencyState;
 use std::borrow::Cow;
@@ -254,6 +255,7 @@ impl NativeSession {
             .text("client")?
             .map(|a| validate_short_text(&a, "client"))
             .transpose()?;
+        let zone = command.text("tz")?;
         let echo = command.flag("echo")?;
         let follows_redirects = command.flag("follow")?.unwrap_or(false);
         let ids = command.flag("ids")?;
@@ -305,6 +307,9 @@ impl NativeSession {
         if let Some(agent) = agent {
             self.client.set_agent(agent);
         }
+        if zone.is_some() {
+            self.caller.zone = ClientZone::new(zone.as_deref());
+        }
         let code = command.text("code")?;
         let pending_login = match secret {
             Some((name, secret)) => {
@@ -330,7 +335,9 @@ impl NativeSession {
             return reply.map(Outcome::Reply);
         };
         let outcome = self.call(command, turn).spawn(|call| async move {
-            pending_login.finish(&call.server, &call.client).await?;
+            pending_login
+                .finish(&call.server, &call.client, &call.caller.zone)
+                .await?;
             // Logging in has already renamed the client to its account name.
             call.turn(|turn| call.server.hello(&call.client, None, turn))
         });

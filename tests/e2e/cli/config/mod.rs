@@ -86,6 +86,24 @@ fn publish(hub: &Hub, token: &str, channel: &str) -> u32 {
 }
 
 #[test]
+fn file_means_the_same_from_every_zone() {
+    let hub = team_hub(&["silence ops forever hours=2-4 tz=Pacific/Chatham"]);
+    let file = r#"
+        [[rotation]]
+        name = "ops"
+        people = ["ann"]
+        hours = "8-22"
+
+        [[silence]]
+        channel = "ops"
+        hours = "2-4"
+    "#;
+    run(&hub, "apply hub.toml", file, &[("TZ", "Pacific/Apia")]).ok();
+    run(&hub, "diff hub.toml", file, &[("TZ", "Pacific/Guam")]).ok();
+    assert!(!export(&hub).contains("Pacific"));
+}
+
+#[test]
 fn file_of_the_guide_applies_once() {
     let page = Page::read("docs/guides/configuration-file.md");
     let [file] = page.code_samples("a-teams-file", "toml");

@@ -106,7 +106,7 @@ fn since_omits_earlier_messages(storage: &Storage) {
     };
     let since = client.call_json(json!({"op": "history", "channel": "ops", "since": 3}));
     assert_eq!(seqs(since.json()), [4, 5]);
-    let none = client.call_json(json!({"op": "history", "channel": "ops", "since": 99}));
+    let none = client.call_json(json!({"op": "history", "channel": "ops", "since": 5}));
     assert_eq!(seqs(none.json()), [0; 0]);
     let mut text = hub.client(Encoding::Text);
     assert_eq!(text.call("history ops since=4").rows().len(), 1);

@@ -10,6 +10,7 @@ simulate!(
     each_planned_silence_is_changed_by_its_start,
     clock_that_is_set_back_moves_no_planned_silence,
     members_silence_at_most_a_day,
+    silence_ends_that_of_another_only_on_purpose,
     recurring_silence_holds_pages_during_its_hours,
     silence_is_announced_to_those_whom_it_affects,
 );
@@ -78,7 +79,7 @@ fn each_planned_silence_is_changed_by_its_start(world: &World) {
             reply["warning"]
                 .as_str()
                 .unwrap()
-                .contains("off from=2035-01-01T05:00")
+                .contains("set from Mon 1 Jan at ")
         );
         f.run("silence ops off from=09:00 tz=UTC");
         assert_eq!(periods(&mut f), ["01T05:00 01T07:00"]);
@@ -161,6 +162,44 @@ fn members_silence_at_most_a_day(world: &World) {
         warning.contains("silence/> was lifted") && !warning.contains("silence/db"),
         "{warning}"
     );
+}
+
+fn silence_ends_that_of_another_only_on_purpose(world: &World) {
+    let mut f = Fixture::new(world.hub().start());
+    let mut ann = f.account("ann", "role=admin");
+    let mut bob = f.account("bob", "role=member");
+    ann.call("silence backups 7d away for repair").ok();
+    let week = "01T00:00 08T00:00";
+    world.advance(SECOND);
+
+    for length in ["2h", "30m"] {
+        let reply = bob.call(&format!("silence backups {length}"));
+        assert!(reply.json().to_string().contains("that ann set until"));
+    }
+    assert_eq!(periods(&mut f), ["01T00:00 01T00:30", week]);
+    assert_eq!(
+        f.operator.call("silence backups off").code(),
+        "bad-argument"
+    );
+    let reply = bob.call("silence backups off");
+    assert!(reply.json().to_string().contains("that ann set until"));
+    assert_eq!(bob.call("silence backups off").code(), "bad-argument");
+    assert_eq!(periods(&mut f), [week]);
+
+    let shortened = ann.call("silence backups 1h");
+    assert_eq!(shortened.json()["silences"][0]["reason"], "away for repair");
+    assert_eq!(periods(&mut f), ["01T00:00 01T01:00"]);
+    bob.call("silence backups off by=ann").ok();
+    assert!(periods(&mut f).is_empty());
+
+    // Two people may plan the same start.
+    ann.call("silence backups 4h from=05:00 tz=UTC").ok();
+    bob.call("silence backups 1h from=05:00 tz=UTC").ok();
+    assert_eq!(periods(&mut f), ["01T05:00 01T06:00", "01T05:00 01T09:00"]);
+    bob.call("silence backups off from=05:00 tz=UTC").ok();
+    assert_eq!(periods(&mut f), ["01T05:00 01T09:00"]);
+    f.run("silence backups off from=05:00 tz=UTC");
+    assert!(periods(&mut f).is_empty());
 }
 
 fn silence_is_announced_to_those_whom_it_affects(world: &World) {

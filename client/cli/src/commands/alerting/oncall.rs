@@ -12,7 +12,7 @@ use hubbub_console::output::{Output, print_notice, print_warning};
 use hubbub_shared::encoding::text::oncall::{
     policy_heading, reached_by, recipient_summary, step_start, unused_warnings,
 };
-use hubbub_shared::{Op, clock, datetime};
+use hubbub_shared::{Op, clock};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
@@ -33,7 +33,7 @@ pub(crate) struct OncallArgs {
     #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
     /// A time in your zone, such as 'tomorrow 9:30' or 2027-01-08T18:00 [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_local_time)]
+    #[arg(long, value_name = "TIME")]
     at: Option<String>,
 }
 
@@ -211,9 +211,4 @@ pub(super) fn local_time(at: &str) -> String {
     time.to_zoned_datetime(TimeZone::system())
         .strftime(&format)
         .to_string()
-}
-
-/// Parses a time in the user's zone into RFC 3339.
-pub(super) fn parse_local_time(text: &str) -> Result<String, String> {
-    datetime::parse(text, &clock::local()).map(|time| time.to_rfc3339())
 }

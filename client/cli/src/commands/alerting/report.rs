@@ -11,13 +11,12 @@ use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::encoding::text::report::{incompleteness, response_times};
 use hubbub_shared::names::display_name;
-use jiff::tz::TimeZone;
 use serde::Serialize;
 
 /// The length of the bar of the day with most alerts, in columns.
 const BAR_WIDTH: u64 = 40;
 
-#[derive(Debug, Clone, Args, Serialize)]
+#[derive(Debug, Args, Serialize)]
 #[command(after_help = "\
 Examples:
   hubbub alerts report
@@ -52,12 +51,8 @@ pub(super) async fn run(hub: Runner<'_>, args: &ReportArgs) -> Result<(), Failur
     if args.csv && hub.globals.json {
         return Err(Failure::usage("use either --csv or --json"));
     }
-    let mut args = args.clone();
-    args.tz = args
-        .tz
-        .or(TimeZone::system().iana_name().map(str::to_owned));
 
-    hub.print(Op::Report, &args, |reply: &ReportReply, out| {
+    hub.print(Op::Report, args, |reply: &ReportReply, out| {
         print_warning(
             out,
             incompleteness(reply).as_deref().map(localize).as_deref(),

@@ -1,6 +1,6 @@
 //! `hubbub rotation`: manages the schedules in which people take turns being on call.
 
-use super::oncall::{local_time, localize, parse_local_time, print_problems, print_wrapped};
+use super::oncall::{local_time, localize, print_problems, print_wrapped};
 use super::{confirm_deletion, parse_duration_argument, parse_interval, require_new};
 use crate::commands::lists::report_empty;
 use crate::commands::runner::{Runner, TokenUse};
@@ -44,7 +44,7 @@ Examples:
         #[arg(long = "for", value_name = "DURATION", value_parser = parse_length)]
         #[serde(rename = "for")]
         length: Option<String>,
-        /// Time zone of --from [default: the rotation's]
+        /// Time zone of --from [default: yours]
         #[arg(long, value_name = "ZONE")]
         tz: Option<String>,
         /// Also cover the times outside the rotation's hours
@@ -87,7 +87,8 @@ pub(crate) struct SetArgs {
     /// start of --hours]
     #[arg(long, value_name = "TIME")]
     from: Option<String>,
-    /// Time zone of --from and --hours, such as Europe/Berlin [default: the server's]
+    /// Time zone of --from and --hours, such as Europe/Berlin [default: the rotation's, or yours
+    /// for a new one]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
     /// Put people on call only during these hours, such as 'Mon-Fri 8-20', or always with off
@@ -119,7 +120,7 @@ pub(crate) struct RotationsArgs {
     #[serde(rename = "name")]
     rotation: Option<String>,
     /// List the shifts from this time in your zone [default: now]
-    #[arg(long, value_name = "TIME", value_parser = parse_local_time)]
+    #[arg(long, value_name = "TIME")]
     from: Option<String>,
     /// List the shifts in a period of this length [default: 2w]
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_length)]

@@ -24,6 +24,7 @@ const FOREVER: &str = "forever";
 Examples:
   hubbub silence 'ops.db.>' 2h 'database upgrade'
   hubbub silence 'ops.db.>' off
+  hubbub silence 'ops.db.>' off --by ann
   hubbub silence ops.web 4h --from 'Sat 22:00' --tz Europe/Berlin
   hubbub silence backups --hours 'Sun 2-4' 'weekly backup'
   hubbub silence backups off --hours 'Sun 2-4'
@@ -47,9 +48,12 @@ pub(crate) struct SilenceArgs {
     /// Silence these hours every day or week, such as 1-3 or 'Sat,Sun 22:00-06:00'; only for admins
     #[arg(long, conflicts_with = "from")]
     hours: Option<String>,
-    /// Time zone of --from or --hours, such as Europe/Berlin [default: the server's]
+    /// Time zone of --from or --hours, such as Europe/Berlin [default: yours]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
+    /// With off, end the silence that this person has set [default: your own]
+    #[arg(long, value_name = "NAME")]
+    by: Option<String>,
 }
 
 /// List the silences that are in effect or planned
@@ -81,6 +85,7 @@ pub(crate) async fn silence(globals: &Globals, mut args: SilenceArgs) -> Result<
         "from": args.from,
         "hours": args.hours,
         "tz": args.tz,
+        "by": args.by,
         "reason": joined(&args.reason, " "),
     });
 

@@ -22,7 +22,7 @@ pub(crate) struct ConditionArgs {
     /// and contact methods send priority max at any hour
     #[arg(long, value_name = "HOURS")]
     hours: Option<String>,
-    /// Time zone of --hours, such as Europe/Berlin [default: the server's]
+    /// Time zone of --hours, such as Europe/Berlin [default: the one that they have, or else yours]
     #[arg(long, value_name = "ZONE")]
     tz: Option<String>,
 }

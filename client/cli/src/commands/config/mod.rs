@@ -16,26 +16,26 @@ use self::file::Mistake;
 use self::hub::Snapshot;
 use self::plan::{Action, Plan};
 use self::progress::Progress;
-use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
-use hubbub_client::Client;
-use hubbub_console::connect::Globals;
+use hubbub_client::{Client, Options};
+use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_error, print_notice, print_result};
 use hubbub_console::private_file::open_private;
 use hubbub_console::prompt;
 use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::{Op, config_file};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, IsTerminal, Read, Seek, SeekFrom, Write};
+use std::io::{self, IsTerminal, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 /// Enough for the 50,000 monitors that a hub can have.
-const MAX_FILE_BYTES: u64 = 32 << 20;
+const MAX_FILE_MIB: u64 = 32;
 /// The number of names in a notice.
 const MAX_LISTED: usize = 10;
 
@@ -85,7 +85,10 @@ pub(crate) struct ApplyArgs {
 
 /// Runs `hubbub config`.
 pub(crate) async fn run(globals: &Globals, command: ConfigCommand) -> Result<(), Failure> {
-    let client = &Runner::connect(globals, TokenUse::Admin).await?.client;
+    // A file means the same from everywhere, so hours without a zone are in the server's.
+    let configure = |options: Options| options.time_zone(None);
+    let client = &globals.connect_with(OnDisconnect::Exit, configure).await?;
+    globals.login_as_operator(client).await?;
     match command {
         ConfigCommand::Export => {
             let text = file::format(&Snapshot::read(client).await?.entries);
@@ -151,15 +154,10 @@ async fn compare(globals: &Globals, client: &Client, args: &FileArgs) -> Result<
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    let source: Box<dyn Read> = match path.to_str() {
-        Some("-") => Box::new(io::stdin()),
-        _ => Box::new(File::open(path)?),
-    };
-    let text = io::read_to_string(source.take(MAX_FILE_BYTES + 1))?;
-    if text.len() as u64 > MAX_FILE_BYTES {
-        return Err(io::Error::other("it is larger than 32 MiB"));
+    match path.to_str() {
+        Some("-") => lossy::read(io::stdin(), MAX_FILE_MIB),
+        _ => lossy::read(File::open(path)?, MAX_FILE_MIB),
     }
-    Ok(text)
 }
 
 fn print_plan(plan: &Plan, out: &mut Output) -> Result<(), Failure> {

@@ -37,12 +37,12 @@ pub(crate) struct HistoryArgs {
     /// Print only the last N messages
     #[arg(value_name = "N")]
     limit: Option<u64>,
-    /// Print only messages after a sequence number, a time such as 2026-05-01T09:30:00Z, or an age
-    /// such as 10m
-    #[arg(long, value_name = "SEQ|TIME|AGE")]
+    /// Print only messages after a time such as 'yesterday 9:30', an age such as 10m, a message ID
+    /// or a sequence number
+    #[arg(long, value_name = "WHEN")]
     since: Option<String>,
     /// Print the last messages before a message ID, a time or an age
-    #[arg(long, value_name = "ID|TIME|AGE", conflicts_with = "since")]
+    #[arg(long, value_name = "WHEN", conflicts_with = "since")]
     before: Option<String>,
     /// Start each line with the message ID, for use with edit, redact and --before
     #[arg(long, conflicts_with = "raw")]

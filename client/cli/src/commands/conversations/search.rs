@@ -36,7 +36,7 @@ pub(crate) struct SearchArgs {
     /// Find only the messages of this sender, by account name rather than display name
     #[arg(long, value_name = "NAME")]
     from: Option<String>,
-    /// Find only messages after a time such as 2026-05-01T09:30:00Z, or an age such as 7d
+    /// Find only messages after a time such as 'yesterday 9:30', or an age such as 7d
     #[arg(long, value_name = "WHEN")]
     since: Option<Since>,
     /// Find only messages before a time, an age or a message ID

@@ -5,7 +5,8 @@
 
 use crate::commands::messaging::attachment::{file_name, upload};
 use crate::commands::messaging::connection::RetryingConnection;
-use crate::commands::messaging::schedules::{self, ScheduleRequest, ScheduleTime};
+use crate::commands::messaging::schedules::{self, ScheduleRequest};
+use crate::commands::messaging::stdin;
 use crate::commands::messaging::template::{self, TemplateContext};
 use crate::commands::runner::joined;
 use crate::text_args::free_text;
@@ -27,7 +28,6 @@ use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use std::io::IsTerminal;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -106,9 +106,9 @@ pub(crate) struct PubArgs {
     #[arg(long, short = 'i', value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
     /// Schedule the message for a local time, such as 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'
-    #[arg(long, value_name = "TIME", value_parser = schedules::parse_at)]
+    #[arg(long, value_name = "TIME")]
     #[arg(conflicts_with_all = ["count", "interval"], group = "later")]
-    at: Option<ScheduleTime>,
+    at: Option<String>,
     /// Schedule the message after a delay, such as 20m or 'two hours'
     #[arg(long = "in", alias = "delay", short_alias = 'D', value_name = "DURATION", value_parser = parse_delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
@@ -238,8 +238,8 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
     args.text.extend(args.message.take());
     args.headers.extend(args.notification.headers());
     if let Some(url) = &args.attach {
-        let path = url.split(['?', '#']).next().unwrap_or_default();
-        let name = file_name(path.as_ref(), args.filename.as_deref());
+        let name = args.filename.clone();
+        let name = name.unwrap_or_else(|| notification::file_name(url));
         let attachment = json!({ "name": name, "url": url }).to_string();
         args.headers.push(("attachment".to_owned(), attachment));
         if args.text.is_empty() {
@@ -273,9 +273,7 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
     }
 
     let text = match (args.text.as_slice(), &args.file) {
-        ([], None) => read_stdin_message(
-            "nothing to publish: pass TEXT, or - to read lines from standard input",
-        )?,
+        ([], None) => stdin::read_message(globals).await?,
         ([], Some(path)) => default_text(file_name(path, args.filename.as_deref()), globals.json),
         (words, _) => words.join(" "),
     };
@@ -285,22 +283,6 @@ pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Fail
 /// Returns the text of a message that consists only of the attachment `name`.
 fn default_text(name: String, json: bool) -> String {
     if json { json!(name).to_string() } else { name }
-}
-
-/// Reads all of standard input as one message, stripping the final line terminator. Fails with
-/// `terminal_error` if standard input is a terminal.
-pub(crate) fn read_stdin_message(terminal_error: &str) -> Result<String, Failure> {
-    if std::io::stdin().is_terminal() {
-        return Err(Failure::usage(terminal_error));
-    }
-    let text = input::read_stdin()?;
-    let text = text.strip_suffix('\n').unwrap_or(&text);
-    match text.strip_suffix('\r').unwrap_or(text) {
-        "" => Err(Failure::usage(
-            "nothing to publish: standard input is empty",
-        )),
-        text => Ok(text.to_owned()),
-    }
 }
 
 async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Result<(), Failure> {
@@ -321,12 +303,15 @@ async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str) -> Resul
 }
 
 async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> Result<(), Failure> {
-    if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
+    let delay = args
+        .after
+        .map(|delay| humantime::format_duration(delay).to_string());
+    if let Some(at) = args.at.clone().or(delay) {
         let content = args.content(text, 1);
         let request = ScheduleRequest {
             channel: &args.channel,
             key: args.schedule_key.as_deref(),
-            at: when.to_argument(),
+            at,
             data: message_payload(&content.text, globals.json)?,
             headers: content.headers.iter().cloned().collect(),
             reply: args.reply.as_deref(),

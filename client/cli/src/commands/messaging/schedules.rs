@@ -3,7 +3,7 @@
 use crate::commands::lists::print_list;
 use crate::commands::messaging::publish::OutgoingPayload;
 use crate::commands::runner::{Runner, TokenUse};
-use chrono::{DateTime, Local, SecondsFormat, Utc};
+use chrono::{DateTime, Local};
 use clap::Args;
 use hubbub_client::reply::{ScheduleReply, SchedulesReply};
 use hubbub_console::connect::Globals;
@@ -16,43 +16,6 @@ use hubbub_shared::{Op, clock, datetime};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// The time at which a scheduled message is published.
-#[derive(Debug, Clone)]
-pub(crate) enum ScheduleTime {
-    /// An absolute time.
-    At(DateTime<Local>),
-    /// A delay, measured by the hub's clock.
-    In(Duration),
-}
-
-impl ScheduleTime {
-    /// Formats the time as the `at` argument of `schedule`.
-    pub(crate) fn to_argument(&self) -> String {
-        match self {
-            ScheduleTime::At(time) => time
-                .with_timezone(&Utc)
-                .to_rfc3339_opts(SecondsFormat::Millis, true),
-            ScheduleTime::In(delay) => humantime::format_duration(*delay)
-                .to_string()
-                .replace(' ', ""),
-        }
-    }
-}
-
-/// Parses the value of `--at`, rejecting times in the past.
-pub(crate) fn parse_at(text: &str) -> Result<ScheduleTime, String> {
-    let now = clock::local();
-    let time = datetime::parse(text, &now)?;
-    if time < now {
-        return Err(format!(
-            "time is in the past: {}",
-            datetime::format_relative(&time, &now)
-        ));
-    }
-    Ok(ScheduleTime::At(time))
-}
 
 /// The parameters of the `schedule` command.
 #[derive(Serialize)]

@@ -399,12 +399,14 @@ impl App {
             // There is no such conversation, so this displays the error.
             return self.activate_by_name(name);
         };
-        let (level, verb) = if self.conversations[index].is_muted() {
-            (NotifyLevel::default(), "unmuted")
+        let verb = if self.conversations[index].is_muted() {
+            self.set_notify(index, self.conversations[index].unmuted);
+            self.conversations[index].sync.is_unmuted = true;
+            "unmuted"
         } else {
-            (NotifyLevel::Muted, "muted")
+            self.set_notify(index, NotifyLevel::Muted);
+            "muted"
         };
-        self.set_notify(index, level);
         self.flash(format!("{verb} {}", self.conversations[index].label()));
     }
 

@@ -345,10 +345,12 @@ impl App {
         }
         for conversation in &mut self.conversations {
             let label = conversation.label();
-            if saved.muted.contains(&label) {
-                conversation.notify = NotifyLevel::Muted;
-            } else if saved.notify_all.contains(&label) {
+            if saved.notify_all.contains(&label) {
                 conversation.notify = NotifyLevel::All;
+            }
+            if saved.muted.contains(&label) {
+                conversation.unmuted =
+                    std::mem::replace(&mut conversation.notify, NotifyLevel::Muted);
             }
             let channel = conversation.synced_channel();
             if let Some(&marker) = channel.and_then(|channel| saved.markers.get(channel)) {
@@ -386,7 +388,12 @@ impl App {
             }
             Some((c.synced_channel()?.to_owned(), c.sync.saved_marker?))
         };
-        let labels_with = |level| all().filter(move |c| c.notify == level).map(|c| c.label());
+        // A muted conversation is also listed with its earlier level.
+        let labels_with = |level| {
+            let has_level =
+                move |c: &&Conversation| c.notify == level || c.is_muted() && c.unmuted == level;
+            all().filter(has_level).map(Conversation::label)
+        };
 
         SavedState {
             channels: all().filter_map(Conversation::pattern).cloned().collect(),

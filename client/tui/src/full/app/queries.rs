@@ -52,7 +52,8 @@ pub(crate) enum HubQuery {
     /// Adds a conversation to the account's, or changes its notification level.
     Add {
         channel: String,
-        notify: NotifyLevel,
+        /// The level, or `None` for the one from before the conversation was muted.
+        notify: Option<NotifyLevel>,
         /// The read marker that a new conversation starts with.
         read: Option<MessageId>,
     },

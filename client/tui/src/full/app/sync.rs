@@ -184,7 +184,7 @@ impl App {
 
         let previous = c.sync.revision.replace(info.revision);
         if std::mem::take(&mut c.sync.may_have_missed) && previous != Some(info.revision) {
-            self.reload(index);
+            c.unload();
             // A command can list the messages of a channel in any conversation.
             for conversation in &mut self.conversations {
                 conversation.scrollback.drop_message_lists();
@@ -337,7 +337,11 @@ impl App {
     /// Sets the notification level of the conversation at `index`, on all devices if possible.
     pub(super) fn set_notify(&mut self, index: usize, level: NotifyLevel) {
         let conversation = &mut self.conversations[index];
+        if !conversation.is_muted() {
+            conversation.unmuted = conversation.notify;
+        }
         conversation.notify = level;
+        conversation.sync.is_unmuted = false;
         conversation.sync.unsaved |= self.sync.has_feeds;
     }
 
@@ -432,9 +436,10 @@ fn take_addition(conversation: &mut Conversation) -> Option<HubQuery> {
     if !std::mem::take(&mut conversation.sync.unsaved) {
         return None;
     }
+    let is_known_to_hub = conversation.sync.is_unmuted && conversation.sync.listed;
     Some(HubQuery::Add {
         channel: conversation.synced_channel()?.to_owned(),
-        notify: conversation.notify,
+        notify: (!is_known_to_hub).then_some(conversation.notify),
         read: conversation.read.marker,
     })
 }

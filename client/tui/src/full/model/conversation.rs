@@ -70,6 +70,8 @@ pub(crate) struct SyncState {
     pub listed: bool,
     /// Whether it must be added to the account's conversations, or its notification level saved.
     pub unsaved: bool,
+    /// Whether the user's last choice was to unmute it, so that the hub knows the level.
+    pub is_unmuted: bool,
     /// The read marker as last sent to the hub or, without an account, to the state file.
     pub saved_marker: Option<MessageId>,
     /// The time before which a marker is not sent again after a failure, in Unix milliseconds.
@@ -95,6 +97,8 @@ pub(crate) struct Conversation {
     pub paging: Paging,
     pub sync: SyncState,
     pub notify: NotifyLevel,
+    /// The level from before it was muted on this device.
+    pub unmuted: NotifyLevel,
     /// Whether only the channel's members can read it.
     pub private: bool,
     /// In a direct conversation between two accounts, the channel in which the hub stores it.
@@ -189,11 +193,11 @@ impl Conversation {
         self.pattern().filter(|pattern| pattern.has_wildcards())
     }
 
-    /// Returns the channel whose history can be paged through, if any. A pattern has none.
+    /// Returns the channel or pattern whose history can be paged through, if any.
     pub(crate) fn history_channel(&self) -> Option<&str> {
         match self.pattern() {
-            Some(pattern) if !pattern.has_wildcards() => Some(pattern.as_str()),
-            _ => self.direct_channel.as_deref(),
+            Some(pattern) => Some(pattern.as_str()),
+            None => self.direct_channel.as_deref(),
         }
     }
 

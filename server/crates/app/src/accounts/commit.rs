@@ -50,7 +50,7 @@ impl OwnedCall {
         };
         let call = self.clone();
         let write = move |sql: &mut dyn HubLock, changes: &AclChanges| {
-            revocation::write(sql, &call.server.delivery, changes, call.caller.principal())
+            revocation::write(sql, &call.server.delivery, changes, &call.caller)
         };
         let on_commit = |changes: &AclChanges, consequences: &Consequences| {
             audit(&actor, &server.access.cache(), changes);
@@ -91,8 +91,7 @@ impl OwnedCall {
             let mut changes = AclChanges::default();
             plan(call, &access.cache(), &mut changes)?;
             access.cache().cascade(&mut changes);
-            let author = call.caller.principal();
-            revocation::preview(sql, &call.server.delivery, &changes, author)
+            revocation::preview(sql, &call.server.delivery, &changes, &call.caller)
         });
         done(format!("preview, not saved: {summary}"), preview.await?)
     }

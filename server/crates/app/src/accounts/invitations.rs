@@ -64,7 +64,7 @@ async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let defaults = &call.server.accounts.invitation_defaults;
     let now = clock::timestamp();
     let max_uses = parse_uses(command)?;
-    let expires_at = parse_expiry(command, "expires", now)?.unwrap_or(now + DEFAULT_INVITATION_TTL);
+    let expires_at = parse_expiry(&call, "expires", now)?.unwrap_or(now + DEFAULT_INVITATION_TTL);
     if expires_at.ms_since(now) > MAX_LIFETIME_DAYS * 86_400_000 {
         return Err(ProtocolError::bad_argument(format!(
             "an invitation must expire within {MAX_LIFETIME_DAYS} days"

@@ -14,6 +14,7 @@ use hubbub_shared::names::{ClientName, fold_case};
 use hubbub_shared::protocol::access::may_be_secret;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::{HelloReply, Reply};
+use hubbub_shared::zone::ClientZone;
 use std::sync::Arc;
 
 /// The user agents that exchange a password for a session at once, and can ask for a code.
@@ -42,14 +43,20 @@ impl PendingLogin {
         Some(verified.and_then(|()| accept_password(self.login.take(), server, client, turn)))
     }
 
-    /// Waits for the verification. On success, the client is logged in.
-    pub async fn finish(mut self, server: &Server, client: &Arc<Client>) -> Result<()> {
+    /// Waits for the verification. On success, the client is logged in. An error has its times
+    /// in `zone`.
+    pub async fn finish(
+        mut self,
+        server: &Server,
+        client: &Arc<Client>,
+        zone: &ClientZone,
+    ) -> Result<()> {
         let canceled = || ProtocolError::new(Code::Internal, "the login was canceled");
         if let Some(verification) = self.verification {
             verification.join().await.ok_or_else(canceled)??;
         }
         if let (Some(login), Some(code)) = (&mut self.login, self.code) {
-            second_factor::verify(server, &login.principal, code, client.ip())
+            second_factor::verify(server, &login.principal, code, client.ip(), zone)
                 .await
                 .inspect_err(|error| audit::login_failed(client, "code", login.account(), error))?;
             login.proof = Some(FactorProof::Code);
@@ -395,7 +402,9 @@ pub(crate) fn login(call: Call<'_>) -> Result<Outcome> {
         return Ok(Outcome::Reply(login_reply(&client)));
     };
     call.spawn(|call| async move {
-        pending.finish(&call.server, &client).await?;
+        pending
+            .finish(&call.server, &client, &call.caller.zone)
+            .await?;
         Ok(login_reply(&client))
     })
 }

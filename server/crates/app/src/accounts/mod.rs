@@ -40,6 +40,7 @@ use hubbub_auth::{
 use hubbub_broker::quota::memory;
 use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
 use hubbub_net::rt;
+use hubbub_shared::datetime::Tense;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
 };
@@ -67,19 +68,17 @@ const MAX_PASSWORD_BYTES: usize = 1_000;
 
 /// Parses an optional argument as a future time or a duration from now.
 pub(super) fn parse_expiry(
-    command: &Command<'_>,
+    call: &OwnedCall,
     name: &str,
     now: Timestamp,
 ) -> Result<Option<Timestamp>> {
-    let Some(text) = command.text(name)? else {
-        return Ok(None);
-    };
-    match parse_time(&text, now, 1) {
-        Some(at) if at > now => Ok(Some(at)),
-        _ => Err(ProtocolError::bad_argument(format!(
-            "{name} must be a future time or a duration such as 90d, not {}",
-            quote(&text)
+    let zone = &call.caller.zone;
+    match parse_time(&call.command(), name, Tense::Future, zone, now)? {
+        Some(at) if at <= now => Err(ProtocolError::bad_argument(format!(
+            "expected a future time or a duration such as 90d, not {}",
+            zone.readable(at)
         ))),
+        expiry => Ok(expiry),
     }
 }
 
@@ -216,7 +215,13 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         Some(password) => Some(hash_new_password(&call, &password).await?),
         None => None,
     };
-    let summary = format!("{} {name}", if is_new { "added" } else { "changed" });
+    let summary = match (is_new, role, &hash) {
+        (true, ..) => format!("added {name}"),
+        (false, None, None) => format!("changed {name}; kept the role and the password"),
+        (false, None, Some(_)) => format!("changed {name}; kept the role"),
+        (false, Some(_), None) => format!("changed {name}; kept the password"),
+        (false, Some(_), Some(_)) => format!("changed {name}"),
+    };
     let commit = call.change_or_preview_acl(summary, move |call, cache, changes| {
         let mut account = if is_new {
             // Remove any rules or ban that a corrupt database has left under this name.
@@ -394,7 +399,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
         ));
     }
     let label = short_text(command, "label", "a label")?.unwrap_or_default();
-    let expires_at = parse_expiry(command, "expires", now)?;
+    let expires_at = parse_expiry(&call, "expires", now)?;
     let secret = token_secret(&call)?;
     let (id, hash) = token_id_and_hash(&secret);
     if is_dry_run {
@@ -819,9 +824,9 @@ pub(super) async fn ban(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     let reason = short_text(&call.command(), "reason", "a reason")?.unwrap_or_default();
-    let until = parse_expiry(&call.command(), "for", clock::timestamp())?;
+    let until = parse_expiry(&call, "for", clock::timestamp())?;
     let summary = match until {
-        Some(at) => format!("banned {target} until {}", format_time(at)),
+        Some(at) => format!("banned {target} until {}", call.caller.zone.readable(at)),
         None => format!("banned {target} indefinitely"),
     };
     let ban = Some(Ban { until, reason });

@@ -8,7 +8,6 @@ use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::history::page::latest_cached;
 use crate::history::{LATEST, LatestQuery};
 use crate::paging::monitors::db::Monitor;
-use crate::paging::silences::commands::lift_command;
 use crate::paging::{monitors, silences};
 use hubbub_auth::{AccessControl, digest};
 use hubbub_broker::groups::GroupKey;
@@ -139,8 +138,10 @@ pub(crate) fn check_takeover(
     for silence in &silences {
         if outranks(access, login, &silence.principal) {
             let what = format!("a silence of {name}");
-            let command = lift_command(silence);
-            let remedy = format!("to take the channel over, use {command} first");
+            let remedy = format!(
+                "to take the channel over, first lift their silence of {}",
+                silence.pattern
+            );
             return Err(already_owned(&what, &silence.author, &remedy).into());
         }
     }

@@ -6,6 +6,7 @@
 
 use super::db::{acl, logins};
 use super::report::{Report, abbreviate, announce_removals, to_message};
+use crate::context::Caller;
 use crate::paging::change::to_json;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::{
@@ -23,6 +24,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
+use hubbub_shared::zone::ClientZone;
 use hubbub_store::{Error, HubLock, Sql};
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -52,16 +54,16 @@ pub(crate) fn silence_permissions(pattern: &Pattern) -> [Permission; 2] {
     [Permission::Read, respond_permission(pattern.as_str())]
 }
 
-/// Writes the `changes` that `author` makes, together with their consequences. The ACL cache must
+/// Writes the `changes` that `caller` makes, together with their consequences. The ACL cache must
 /// be up to date.
 pub(super) fn write(
     sql: &mut dyn HubLock,
     delivery: &DeliveryService,
     changes: &AclChanges,
-    author: &Principal,
+    caller: &Caller,
 ) -> Result<(i64, Consequences), Error> {
     let cache = delivery.access.cache();
-    let comparison = Comparison::new(sql, delivery, changes, author)?;
+    let comparison = Comparison::new(sql, delivery, changes, caller)?;
     let mut consequences = Consequences::default();
     let (table, report) = comparison.assess(sql, &mut consequences)?;
 
@@ -86,7 +88,7 @@ pub(super) fn write(
         }
     }
     let version = acl::write(sql, &cache, changes)?;
-    acl::write_authors(sql, &cache, changes, author)?;
+    acl::write_authors(sql, &cache, changes, comparison.author)?;
     consequences.adds_followers = !changes.followed.is_empty();
 
     let wakeups = &mut consequences.wakeups;
@@ -114,9 +116,9 @@ pub(super) fn preview(
     sql: &mut dyn Sql,
     delivery: &DeliveryService,
     changes: &AclChanges,
-    author: &Principal,
+    caller: &Caller,
 ) -> Result<Option<String>, Error> {
-    let comparison = Comparison::new(sql, delivery, changes, author)?;
+    let comparison = Comparison::new(sql, delivery, changes, caller)?;
     let (_, Report { warnings, .. }) = comparison.assess(sql, &mut Consequences::default())?;
     Ok((!warnings.is_empty()).then(|| warnings.join("\n")))
 }
@@ -130,6 +132,8 @@ pub(super) struct Comparison<'a> {
     pub table: Arc<DeliveryTable>,
     pub changes: &'a AclChanges,
     pub author: &'a Principal,
+    /// The zone of the times in the author's warnings.
+    zone: &'a ClientZone,
     /// The database time.
     pub now: Timestamp,
 }
@@ -139,14 +143,15 @@ impl<'a> Comparison<'a> {
         sql: &mut dyn Sql,
         delivery: &'a DeliveryService,
         changes: &'a AclChanges,
-        author: &'a Principal,
+        caller: &'a Caller,
     ) -> Result<Self, Error> {
         Ok(Comparison {
             before: &delivery.access,
             after: OnceCell::new(),
             table: delivery.current_table(sql)?,
             changes,
-            author,
+            author: caller.principal(),
+            zone: &caller.zone,
             now: hubbub_store::now(sql)?,
         })
     }
@@ -200,7 +205,7 @@ impl<'a> Comparison<'a> {
                 .extend(gaps.map(|gap| (format!("policy/{}", gap.policy), gap.to_string())));
 
             let login = Arc::new(self.before.login(self.author.clone()));
-            let warning = reduction_warning(self.before, Some(login), &before, &after);
+            let warning = reduction_warning(self.before, Some(login), self.zone, &before, &after);
             report.warnings.splice(..0, warning);
         }
         Ok((table, report))

@@ -14,6 +14,7 @@ use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::security::{PasswordUse, RecoveryCodesReply, TotpSetupReply};
+use hubbub_shared::zone::ClientZone;
 use hubbub_store::HubLock;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -91,7 +92,8 @@ async fn turn_on(call: &Arc<OwnedCall>, name: String) -> Result<Reply> {
     let command = &call.command();
     let secret = command.required("secret")?;
     let code = command.required("code")?;
-    let (factor, recovery_codes) = SecondFactor::enroll(&secret, &code, clock::timestamp())?;
+    let (factor, recovery_codes) =
+        SecondFactor::enroll(&secret, &code, clock::timestamp(), &call.caller.zone)?;
     charge_password_change(call)?;
 
     let commit = call.change_acl(move |_, cache, changes| {
@@ -145,6 +147,7 @@ pub(super) async fn verify(
     principal: &Principal,
     code: String,
     addr: IpAddr,
+    zone: &ClientZone,
 ) -> Result<()> {
     server
         .access
@@ -175,7 +178,7 @@ pub(super) async fn verify(
         CodeCheck::Wrong => format!(
             "wrong code; enter the six digits from your authenticator app, or an unused recovery \
              code; {}",
-            clock_advice(now)
+            clock_advice(now, zone)
         ),
         CodeCheck::Throttled(wait) => {
             let message = format!(

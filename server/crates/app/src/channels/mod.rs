@@ -19,6 +19,7 @@ use crate::queues::parse_consumer_config;
 use hubbub_broker::groups::GroupKey;
 use hubbub_broker::{Client, ClientSubscription, ENTRY_COST, Now, ReadStart, TurnContext};
 use hubbub_cluster::rpc::Procedure;
+use hubbub_shared::clock;
 use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, quote};
@@ -27,7 +28,6 @@ use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::protocol::reply::{Reply, SubscribedReply};
-use hubbub_shared::{Timestamp, clock};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -172,7 +172,7 @@ pub(super) async fn subscribe(call: Arc<OwnedCall>) -> Result<Reply> {
     let group = command.text("group")?;
     let group = group.as_deref().map(parse_group_name).transpose()?;
     let consumer_config = parse_consumer_config(command, group.is_some())?;
-    let since = parse_replay_start(command, clock::timestamp())?;
+    let since = parse_replay_start(&call)?;
     let subscription = |pattern: &Pattern| ClientSubscription {
         group: group.clone(),
         consumer_config,
@@ -252,7 +252,8 @@ pub(crate) fn sync_peers(
 }
 
 /// Parses the `since` argument of `subscribe`.
-fn parse_replay_start(command: &Command<'_>, now: Timestamp) -> Result<Option<ReplayStart>> {
+fn parse_replay_start(call: &OwnedCall) -> Result<Option<ReplayStart>> {
+    let command = &call.command();
     if command.value("since").is_none() {
         return Ok(None);
     }
@@ -262,13 +263,10 @@ fn parse_replay_start(command: &Command<'_>, now: Timestamp) -> Result<Option<Re
     {
         return Ok(Some(ReplayStart::AfterClientCursor(cursor)));
     }
-    match parse_since(command, "since", now)? {
+    match parse_since(call, "since")? {
         ReadStart::AfterId(id) => Ok(Some(ReplayStart::AfterClientCursor(id.into()))),
         ReadStart::Time(at) => Ok(Some(ReplayStart::At(at))),
-        _ => Err(ProtocolError::bad_argument(
-            "since must be a message id, a time or an age here, because seq differs between \
-             servers",
-        )),
+        _ => Err(crate::history::unexpected_seq("since")),
     }
 }
 

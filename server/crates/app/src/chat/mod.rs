@@ -69,8 +69,8 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
     // A conversation with a deleted account can only be reopened.
     let may_create = !is_inbox(&channel)
         && (!is_personal_channel(&channel) || is_between_accounts(&call, &channel));
-    let notify = call.command().choice("notify", &NotifyLevel::NAMES)?;
-    let notify = notify.and_then(NotifyLevel::parse);
+    let choices = [&NotifyLevel::NAMES[..], &[NotifyLevel::UNMUTED]].concat();
+    let notify = call.command().choice("notify", &choices)?;
     let read = parse_marker(&call, "read")?;
 
     let sync = &server.chat.conversations;
@@ -86,7 +86,9 @@ async fn add(call: Arc<OwnedCall>, account: Box<str>, pattern: Pattern) -> Resul
         } else {
             conversations::reopen(sql, &key, &name)?
         };
-        if let Some(level) = notify {
+        if notify == Some(NotifyLevel::UNMUTED) {
+            conversations::unmute(sql, &key, &name)?;
+        } else if let Some(level) = notify.and_then(NotifyLevel::parse) {
             conversations::set_notify(sql, &key, &name, level)?;
         }
         Ok((is_added, destinations::version(sql)? != version))

@@ -41,6 +41,8 @@ use hubbub_net::logging::audit::Actor;
 use hubbub_net::rt;
 use hubbub_net::writer::SocketWriter;
 use hubbub_services::{Authorizer, Services};
+use hubbub_shared::Timestamp;
+use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
@@ -49,7 +51,7 @@ use hubbub_shared::protocol::command::{ArgKind, Command, CommandFlag, RequiredAc
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
 use hubbub_shared::protocol::limits::{Limits, MAX_COMMAND_CHANNELS};
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_shared::{Timestamp, duration};
+use hubbub_shared::zone::ClientZone;
 use hubbub_store::Database;
 use hubbub_store::messages::retention::policy::RetentionPolicy;
 use hubbub_store::{Store, run_store_callbacks};
@@ -417,6 +419,8 @@ pub struct Caller {
     pub is_pushing: bool,
     /// Whether activity monitors ignore the caller's messages.
     pub skips_monitor: bool,
+    /// The zone of the times that the caller types, and of those in the sentences that it gets.
+    pub zone: ClientZone,
 }
 
 impl Caller {
@@ -431,6 +435,7 @@ impl Caller {
             hops: None,
             is_pushing: false,
             skips_monitor: false,
+            zone: ClientZone::default(),
         }
     }
 
@@ -462,6 +467,7 @@ impl Caller {
             hops: None,
             is_pushing: false,
             skips_monitor: false,
+            zone: ClientZone::default(),
         })
     }
 
@@ -602,15 +608,22 @@ pub(super) fn no_such_channel(name: &str) -> ProtocolError {
     ProtocolError::new(Code::NoSuchChannel, message)
 }
 
-/// Parses an RFC 3339 time, or a duration relative to `now`.
+/// Parses an optional argument that is a point in time. This may read files.
 ///
-/// `sign` is 1 to add a duration to `now`, and -1 to subtract it.
-pub(super) fn parse_time(text: &str, now: Timestamp, sign: i64) -> Option<Timestamp> {
-    if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
-        return Some(Timestamp::from_unix_ms(time.timestamp_millis()));
-    }
-    let offset = duration::parse(text).ok()?;
-    Some(now.add_ms(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
+/// # Errors
+/// `bad-argument` if it is not a time, or is a local time in an unknown `zone`.
+pub(crate) fn parse_time(
+    command: &Command<'_>,
+    name: &str,
+    tense: Tense,
+    zone: &ClientZone,
+    now: Timestamp,
+) -> Result<Option<Timestamp>> {
+    let Some(text) = command.word(name)? else {
+        return Ok(None);
+    };
+    let when: When = text.parse()?;
+    when.resolve(now, tense, || zone.rules()).map(Some)
 }
 
 /// Trims a short stored string, such as a topic, and checks its length. `field` names it in the

@@ -12,16 +12,16 @@ pub mod tail;
 
 use self::reader::MergedPage;
 use crate::context::lists::truncate_rows;
-use crate::context::{OwnedCall, Result, Server, no_such_channel, parse_time};
+use crate::context::{OwnedCall, Result, Server, no_such_channel};
 use cache_scan::{CacheScan, PAGE_CHANNELS};
 use hubbub_broker::{ReadStart, Rfc3339};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
+use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
-use hubbub_shared::names::{Pattern, is_inbox, quote};
+use hubbub_shared::names::{Pattern, is_inbox};
 use hubbub_shared::protocol::access::Permission;
-use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
@@ -81,7 +81,7 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
     let limit = command
         .number("limit")?
         .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let since = parse_since(command, "since", clock::timestamp())?;
+    let since = parse_since(&call, "since")?;
     let name = command.required("channel")?;
     if is_inbox(&name) {
         let message = "inboxes have no history";
@@ -97,13 +97,13 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
     }
 
     let page = if has_before && pattern.has_wildcards() {
-        let before = parse_before(command, clock::timestamp())?;
+        let before = parse_before(&call)?;
         let scan = latest_matching(&call, &pattern, since, before, limit.min(MAX_LIST_ROWS));
         call.until_closed(scan).await??
     } else if has_before {
         page_before(&call, pattern.to_string(), limit).await?
     } else if has_after {
-        let after = parse_since(command, "after", clock::timestamp())?;
+        let after = parse_since(&call, "after")?;
         let read = page_after(&call, &pattern, after, limit);
         call.pipelined(read).await??
     } else if pattern.has_wildcards() {
@@ -113,7 +113,11 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
             ..call.until_closed(scan).await??
         }
     } else {
-        latest(&call, &pattern, since, limit).await?
+        let page = latest(&call, &pattern, since, limit).await?;
+        if let (ReadStart::AfterSeq(seq), []) = (since, &page.messages[..]) {
+            check_reached(&call, &pattern, seq).await?;
+        }
+        page
     };
     Ok(Reply::History(page))
 }
@@ -159,6 +163,27 @@ async fn latest(
         missing: merged.missing,
         ..HistoryReply::default()
     })
+}
+
+/// Fails with `bad-argument` if all messages of a channel precede `seq`. The caller has then
+/// probably meant seconds, or has the number from before a restart.
+async fn check_reached(call: &OwnedCall, channel: &Pattern, seq: Seq) -> Result<()> {
+    let previous = ReadStart::AfterSeq(Seq::new(seq.get().saturating_sub(1)));
+    if !latest(call, channel, previous, 1)
+        .await?
+        .messages
+        .is_empty()
+    {
+        return Ok(());
+    }
+    let newest = latest(call, channel, ReadStart::Start, 1).await?.messages;
+    // A message may have arrived meanwhile.
+    if newest.iter().all(|message| message.seq >= seq) {
+        return Ok(());
+    }
+    Err(ProtocolError::bad_argument(format!(
+        "{channel} has no message with the sequence number {seq}; an age needs its unit, as in {seq}s"
+    )))
 }
 
 /// Returns the last `limit` messages between `since` and `before` of the channels that match a
@@ -254,11 +279,7 @@ async fn page_after(
         ReadStart::AfterId(id) => id,
         ReadStart::Time(at) => MessageId::last_before(at),
         ReadStart::Start | ReadStart::AfterSeq(Seq::ZERO) => MessageId::default(),
-        ReadStart::AfterSeq(_) => {
-            let message = "after, or since with wildcards, must be a message id, a time or an age, \
-                           because seq differs between servers";
-            return Err(ProtocolError::bad_argument(message));
-        }
+        ReadStart::AfterSeq(_) => return Err(unexpected_seq("after, or since with wildcards,")),
     };
 
     let merged = read_visible_after(call, pattern, after, limit).await?;
@@ -349,7 +370,7 @@ async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) ->
 /// depends on all newer ones.
 async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Result<HistoryReply> {
     let server = &call.server;
-    let before = parse_before(&call.command(), clock::timestamp())?;
+    let before = parse_before(call)?;
     server.require_shared_database()?;
     let sync = &server.chat.conversations;
     let flushed = sync.flush_channels(vec![channel.clone()]).await;
@@ -372,35 +393,36 @@ async fn page_before(call: &Arc<OwnedCall>, channel: String, limit: usize) -> Re
     Ok(page)
 }
 
-/// Parses a `since` or `after` argument.
-pub(crate) fn parse_since(command: &Command<'_>, name: &str, now: Timestamp) -> Result<ReadStart> {
-    let Ok(text) = command.text(name) else {
-        return Ok(command
-            .number(name)?
-            .map(Seq::new)
-            .map_or(ReadStart::Start, ReadStart::AfterSeq));
-    };
-    let Some(text) = text else {
+/// Parses an optional argument that is a time in the past, a sequence number or a message id.
+pub(crate) fn parse_since(call: &OwnedCall, name: &str) -> Result<ReadStart> {
+    let Some(text) = call.command().word(name)? else {
         return Ok(ReadStart::Start);
     };
-    if let Ok(seq) = text.parse() {
-        return Ok(ReadStart::AfterSeq(Seq::new(seq)));
+    // Times come first, because an age such as `2592000000ms` also has the form of an id.
+    match (text.parse::<When>(), text.parse(), text.parse()) {
+        (Ok(when), ..) => {
+            let at = when.resolve(clock::timestamp(), Tense::Past, || call.caller.zone.rules());
+            at.map(ReadStart::Time)
+        }
+        (_, Ok(seq), _) => Ok(ReadStart::AfterSeq(Seq::new(seq))),
+        (_, _, Ok(id)) => Ok(ReadStart::AfterId(id)),
+        (Err(error), ..) => Err(ProtocolError::bad_argument(format!(
+            "{name} is not a message id; {}",
+            error.message
+        ))),
     }
-    if let Ok(id) = text.parse() {
-        return Ok(ReadStart::AfterId(id));
-    }
-    if let Some(at) = parse_time(&text, now, -1) {
-        return Ok(ReadStart::Time(at));
-    }
-    let expected =
-        "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-    Err(ProtocolError::bad_argument(format!(
-        "{name} {expected}, not {}",
-        quote(&text)
-    )))
 }
 
-fn parse_before(command: &Command<'_>, now: Timestamp) -> Result<MessageId> {
+/// Returns the error for a number in the argument `name`, where it cannot be a sequence number,
+/// because those differ between channels and servers.
+pub(crate) fn unexpected_seq(name: &str) -> ProtocolError {
+    ProtocolError::bad_argument(format!(
+        "{name} must be a message id, a time, or an age with its unit, such as 90s"
+    ))
+}
+
+fn parse_before(call: &OwnedCall) -> Result<MessageId> {
+    let command = &call.command();
     if command.has("after") || command.has("since") {
         let message = "before cannot be combined with after or since";
         return Err(ProtocolError::bad_argument(message));
@@ -408,13 +430,11 @@ fn parse_before(command: &Command<'_>, now: Timestamp) -> Result<MessageId> {
     if command.text("before").ok().flatten().as_deref() == Some("now") {
         return Ok(END);
     }
-    match parse_since(command, "before", now)? {
+    match parse_since(call, "before")? {
         ReadStart::Start => Ok(END),
         ReadStart::AfterId(id) => Ok(id),
         ReadStart::Time(at) => Ok(MessageId::first_at(at)),
-        ReadStart::AfterSeq(_) => Err(ProtocolError::bad_argument(
-            "before must be now, a message id, a time or an age, because seq differs between servers",
-        )),
+        ReadStart::AfterSeq(_) => Err(unexpected_seq("before")),
     }
 }
 

@@ -5,17 +5,19 @@
 //! full or no messages remain. The queries of other tenants can run between the steps.
 
 use super::page::message_bytes;
+use super::{parse_since, unexpected_seq};
 use crate::context::lists::truncate_rows;
-use crate::context::{OwnedCall, Result, SqlResult, parse_time};
+use crate::context::{OwnedCall, Result, SqlResult};
+use hubbub_broker::ReadStart;
+use hubbub_shared::Timestamp;
+use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{MessageId, Position};
 use hubbub_shared::names::direct::is_direct_channel;
-use hubbub_shared::names::{Pattern, is_system_channel, quote};
+use hubbub_shared::names::{Pattern, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
-use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
 use hubbub_shared::protocol::reply::{Reply, SearchReply};
-use hubbub_shared::{Timestamp, clock};
 use hubbub_store::ALL_CHANNELS;
 use hubbub_store::Reader;
 use hubbub_store::messages::search::{self, Phrases, SearchQuery};
@@ -26,7 +28,7 @@ const DEFAULT_LIMIT: usize = 20;
 
 pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
     let server = &call.server;
-    let mut request = SearchRequest::parse(&call.command(), clock::timestamp())?;
+    let mut request = SearchRequest::parse(&call)?;
     if let Some(channel) = request.channel() {
         call.authorize(Permission::Read, channel)?;
     }
@@ -82,7 +84,8 @@ struct SearchRequest {
 }
 
 impl SearchRequest {
-    fn parse(command: &Command<'_>, now: Timestamp) -> Result<SearchRequest> {
+    fn parse(call: &OwnedCall) -> Result<SearchRequest> {
+        let command = &call.command();
         let limit = match command.number("limit")? {
             None => DEFAULT_LIMIT,
             Some(0) => return Err(ProtocolError::bad_argument("limit must be at least 1")),
@@ -93,8 +96,8 @@ impl SearchRequest {
             phrases: Phrases::parse(&command.required("text")?)?,
             pattern: pattern.map(|text| Pattern::parse(&text)).transpose()?,
             from: command.text("from")?.map(String::from),
-            after: parse_bound(command, "since", now, MessageId::last_before)?.unwrap_or_default(),
-            before: parse_bound(command, "before", now, MessageId::first_at)?
+            after: parse_bound(call, "since", MessageId::last_before)?.unwrap_or_default(),
+            before: parse_bound(call, "before", MessageId::first_at)?
                 .unwrap_or(MessageId::durable(Position::MAX)),
             limit,
         })
@@ -155,21 +158,15 @@ impl SearchRequest {
 /// Parses the argument `name`, which is a message id, a time or an age. `to_id` converts a time
 /// to a bound on ids.
 fn parse_bound(
-    command: &Command<'_>,
+    call: &OwnedCall,
     name: &str,
-    now: Timestamp,
     to_id: fn(Timestamp) -> MessageId,
 ) -> Result<Option<MessageId>> {
-    let Some(text) = command.text(name)? else {
-        return Ok(None);
-    };
-    let id = text.parse().ok();
-    let id = id.or_else(|| parse_time(&text, now, -1).map(to_id));
-    id.map(Some).ok_or_else(|| {
-        ProtocolError::bad_argument(format!(
-            "{name} must be a message id, a time such as 2026-05-01T09:30:00Z, or an age such as \
-             10m, not {}",
-            quote(&text)
-        ))
-    })
+    match parse_since(call, name)? {
+        ReadStart::Start => Ok(None),
+        ReadStart::AfterSeq(Seq::ZERO) => Ok(Some(MessageId::default())),
+        ReadStart::AfterSeq(_) => Err(unexpected_seq(name)),
+        ReadStart::AfterId(id) => Ok(Some(id)),
+        ReadStart::Time(at) => Ok(Some(to_id(at))),
+    }
 }

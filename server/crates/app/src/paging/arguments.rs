@@ -1,9 +1,10 @@
 //! Parsers for the arguments that the commands of this module share.
 
-use super::time::{Filter, Zone, parse_next_time};
-use crate::context::{OwnedCall, Result};
+use super::time::{Filter, Zone, check_plausible};
+use crate::context::{OwnedCall, Result, parse_time};
 use hubbub_auth::records::Account;
 use hubbub_broker::AccountId;
+use hubbub_shared::datetime::Tense;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
@@ -11,6 +12,7 @@ use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Timestamp, duration};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -48,15 +50,24 @@ pub(super) fn parse_seconds(
     )))
 }
 
-/// Parses an optional time in `zone`. The default is `now`.
+/// Parses an optional time in `zone`, which may be in the current minute. The default is `now`.
 pub(super) fn time(
     command: &Command<'_>,
     name: &str,
-    zone: &Zone,
+    zone: &ClientZone,
     now: Timestamp,
 ) -> Result<Timestamp> {
-    let text = command.text(name)?;
-    text.map_or(Ok(now), |text| parse_next_time(&text, zone, now))
+    let time = parse_time(command, name, Tense::Present, zone, now)?;
+    time.map_or(Ok(now), check_plausible)
+}
+
+/// Returns the zone of a command's times: the argument `tz`, or else the caller's. Fails with
+/// `bad-argument` if the argument is unknown. This may read files.
+pub(super) fn zone(call: &OwnedCall) -> Result<ClientZone> {
+    match call.command().text("tz")? {
+        Some(name) => Ok(ClientZone::new(Some(Zone::get(Some(&name))?.name()))),
+        None => Ok(call.caller.zone.clone()),
+    }
 }
 
 /// Parses the optional length `for`, and returns the time at which a period from `start` ends.
@@ -72,14 +83,18 @@ pub(super) fn end(
     Ok(Some(zone.add(start, &length, seconds)))
 }
 
-/// Applies the arguments `priority`, `hours` and `tz` to `old`. This may read files.
-pub(super) fn filter(command: &Command<'_>, old: &Filter) -> Result<Filter> {
+/// Applies the arguments `priority`, `hours` and `tz` to `old`. Without `tz`, old hours keep their
+/// zone, and new ones get `zone`. This may read files.
+pub(super) fn filter(command: &Command<'_>, old: &Filter, zone: &ClientZone) -> Result<Filter> {
     let mut new = old.conditions();
     new.hours = command.text("hours")?.map(String::from).or(new.hours);
     new.tz = command.text("tz")?.map(String::from).or(new.tz);
     if new.hours.as_deref() == Some(OFF) {
         new.hours = None;
         new.tz = None;
+    }
+    if new.hours.is_some() && new.tz.is_none() {
+        new.tz = Some(Zone::for_hours(zone)?.into());
     }
     new.priority = priority(command)?.or(new.priority);
     Filter::try_from(new)

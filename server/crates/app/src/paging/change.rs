@@ -123,7 +123,8 @@ pub(super) async fn change<T: Send + 'static>(
         let access = &call.server.access;
         let before = Forecast::new(&old_table, access, &observations, now);
         let forecast = Forecast::new(&table, access, &observations, now);
-        let reduction = reduction_warning(access, call.caller.login.clone(), &before, &forecast);
+        let login = call.caller.login.clone();
+        let reduction = reduction_warning(access, login, &call.caller.zone, &before, &forecast);
         let mut warnings = Vec::from_iter(reduction);
         warnings.extend(policy_warnings(&old_table, &table, &forecast, now));
         Changed {

@@ -1,14 +1,16 @@
-//! Time zones, weekly hours, and the times that people enter.
+//! Stored time zones, weekly hours, and times that recur.
 //!
 //! A [`Timestamp`] is the same in all zones. A [`LocalTime`] is what the clocks of one zone show,
 //! and each of its days has 24 hours.
 
 use hubbub_shared::Timestamp;
+use hubbub_shared::datetime::{Day, PLAUSIBLE, Tense, When};
 use hubbub_shared::duration::{DAY, whole_months};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::ProtocolError;
-use jiff::civil::DateTime;
+use hubbub_shared::zone::{self, ClientZone};
+use jiff::civil::{DateTime, Time, Weekday};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Span, ZonedDateTime};
 use serde::{Deserialize, Serialize};
@@ -31,8 +33,6 @@ const DAYS: [&str; 7] = [
     "Sunday",
 ];
 const EVERY_DAY: u8 = 0x7f;
-/// The times that people may enter: from 2000 to 2199.
-const PLAUSIBLE_MS: Range<i64> = 946_684_800_000..7_258_118_400_000;
 
 /// A date and time of day, in milliseconds since 1970-01-01T00:00 on the same clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl Zone {
     pub fn get(name: Option<&str>) -> Result<Zone, ProtocolError> {
         let rules = match name {
             None => Some(TimeZone::system()),
-            Some(name) => TimeZone::get(name).ok(),
+            Some(name) => zone::find(name),
         };
         if let Some(rules) = rules
             && let Some(name) = rules.iana_name().map(str::to_owned)
@@ -74,6 +74,29 @@ impl Zone {
         }
     }
 
+    /// Returns a client's zone, or else this server's. It may have a POSIX rule for a name, and is
+    /// not to be stored. Fails with `bad-argument` if it is unknown. This may read files.
+    pub(crate) fn of(client: &ClientZone) -> Result<Zone, ProtocolError> {
+        let Some(declared) = client.name() else {
+            return Zone::get(None);
+        };
+        let rules = client.rules()?;
+        let name = rules.iana_name().unwrap_or(declared).to_owned();
+        Ok(Zone { name, rules })
+    }
+
+    /// Returns the zone to store with new hours that a client has typed. Fails with `bad-argument`
+    /// unless it has an IANA name. This may read files.
+    pub(crate) fn for_hours(client: &ClientZone) -> Result<Zone, ProtocolError> {
+        Zone::get(client.name()).map_err(|_| {
+            ProtocolError::bad_argument(format!(
+                "the hub knows no name for your time zone {}; give the time zone too, such as \
+                 Europe/Berlin",
+                quote(client.name().unwrap_or_default())
+            ))
+        })
+    }
+
     /// Returns the canonical name, such as `Europe/Berlin`.
     pub fn name(&self) -> &str {
         &self.name
@@ -87,8 +110,17 @@ impl Zone {
 
     /// Formats a time for people, as in `Tue 2 Jan at 09:00 CET`.
     pub fn readable(&self, at: Timestamp) -> String {
-        let local = self.at(at).unwrap_or_default();
-        local.strftime("%a %-d %b at %H:%M %Z").to_string()
+        zone::readable(at, self.rules.clone())
+    }
+
+    /// Returns what a typed time means in this zone. Fails like [`check_plausible`].
+    pub(crate) fn resolve(
+        &self,
+        when: When,
+        tense: Tense,
+        now: Timestamp,
+    ) -> Result<Timestamp, ProtocolError> {
+        check_plausible(when.resolve(now, tense, || Ok(self.rules.clone()))?)
     }
 
     /// Returns what the zone's clocks show at a point in time.
@@ -102,7 +134,7 @@ impl Zone {
     /// moves forward by the length of the gap, as in RFC 5545, section 3.3.5.
     pub fn to_timestamp(&self, local: LocalTime) -> Timestamp {
         let at = self.rules.to_timestamp(local.to_datetime());
-        at.map_or(Timestamp::from_unix_ms(local.0), from_jiff)
+        at.map_or(Timestamp::from_unix_ms(local.0), Timestamp::from)
     }
 
     /// Returns the time that is `length` after `start`. Its days, weeks and months are those
@@ -114,7 +146,7 @@ impl Zone {
         };
         match (self.at(start), span) {
             (Some(start), Ok(span)) if let Ok(end) = start.checked_add(span) => {
-                from_jiff(end.timestamp())
+                end.timestamp().into()
             }
             _ => start.add_ms(seconds as i64 * 1000),
         }
@@ -136,6 +168,21 @@ impl From<Zone> for String {
 }
 
 impl LocalTime {
+    /// Returns the minute in `zone` at which a typed time has a shift begin. Fails with
+    /// `bad-argument`, also for a day in words without a time of day.
+    pub(crate) fn resolve(
+        when: When,
+        zone: &Zone,
+        now: Timestamp,
+    ) -> Result<LocalTime, ProtocolError> {
+        if matches!(when, When::Local(_, None)) && !when.is_fixed() {
+            let message = "a hand-over needs a time of day too, as in \"Fri 18:00\"";
+            return Err(ProtocolError::bad_argument(message));
+        }
+        let local = zone.to_local(zone.resolve(when, Tense::Present, now)?);
+        Ok(LocalTime(local.0 - local.0.rem_euclid(MINUTE_MS)))
+    }
+
     pub(crate) fn to_datetime(self) -> DateTime {
         Offset::UTC.to_datetime(jiff::Timestamp::from_millisecond(self.0).unwrap_or_default())
     }
@@ -160,7 +207,7 @@ impl LocalTime {
     }
 }
 
-/// A local time as somebody has entered it.
+/// A local time that may recur.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeSpec {
     /// One date and time.
@@ -172,38 +219,26 @@ pub enum TimeSpec {
 }
 
 impl TimeSpec {
-    /// Parses `09:00`, `Mon 09:00`, `2027-01-08T18:00` or an RFC 3339 time, which is converted to
-    /// `zone`. Fails with `bad-argument`.
-    pub fn parse(text: &str, zone: &Zone) -> Result<TimeSpec, ProtocolError> {
-        let time_of_day = |text: &str| {
-            let minute =
-                parse_minute(text).filter(|minute| text.contains(':') && *minute < 24 * 60);
-            minute.map(|minute| minute * MINUTE_MS)
+    /// Converts a typed time. A time of day recurs daily, or weekly with a weekday. Any other is
+    /// [one time](LocalTime::resolve). Fails with `bad-argument`.
+    pub fn new(when: When, zone: &Zone, now: Timestamp) -> Result<TimeSpec, ProtocolError> {
+        let ms_of = |time: Time| {
+            i64::from(time.hour()) * 60 * MINUTE_MS + i64::from(time.minute()) * MINUTE_MS
         };
-        let once = |local: LocalTime| {
-            PLAUSIBLE_MS
-                .contains(&local.0)
-                .then_some(TimeSpec::Once(local))
-        };
+        match when {
+            When::Local(None, Some(time)) => Ok(TimeSpec::Daily(ms_of(time))),
+            When::Local(Some(Day::Weekday(day, None)), Some(time)) => {
+                Ok(TimeSpec::weekly(day, ms_of(time)))
+            }
+            when => LocalTime::resolve(when, zone, now).map(TimeSpec::Once),
+        }
+    }
 
-        let spec = if let Ok(at) = text.parse::<jiff::Timestamp>() {
-            once(zone.to_local(from_jiff(at)))
-        } else if let Ok(datetime) = text.parse::<DateTime>() {
-            let at = Offset::UTC.to_timestamp(datetime).ok();
-            at.and_then(|at| once(LocalTime(at.as_millisecond())))
-        } else if let Some((day, time)) = text.split_once(' ') {
-            // 1970-01-05 was a Monday.
-            let weekly = |(day, ms)| TimeSpec::Weekly(LocalTime((4 + day as i64) * DAY_MS + ms));
-            parse_day(day).zip(time_of_day(time)).map(weekly)
-        } else {
-            time_of_day(text).map(TimeSpec::Daily)
-        };
-        spec.ok_or_else(|| {
-            ProtocolError::bad_argument(format!(
-                "expected a time such as 18:00, \"Fri 18:00\" or 2027-01-08T18:00, not {}",
-                quote(text)
-            ))
-        })
+    /// Returns the time that recurs on `day`, `ms` milliseconds after midnight.
+    pub(crate) fn weekly(day: Weekday, ms: i64) -> TimeSpec {
+        // 1970-01-05 was a Monday.
+        let days = 4 + i64::from(day.to_monday_zero_offset());
+        TimeSpec::Weekly(LocalTime(days * DAY_MS + ms))
     }
 
     /// Returns the latest occurrence that is not after `local`, or the only one.
@@ -263,20 +298,13 @@ impl fmt::Display for TimeSpec {
     }
 }
 
-/// Parses a [`TimeSpec`] into the time of its first occurrence in or after the minute of
-/// `now`. Fails with `bad-argument`.
-pub(crate) fn parse_next_time(
-    text: &str,
-    zone: &Zone,
-    now: Timestamp,
-) -> Result<Timestamp, ProtocolError> {
-    let spec = TimeSpec::parse(text, zone)?;
-    // Local time is ambiguous when clocks are set back.
-    if let Ok(at) = text.parse::<jiff::Timestamp>() {
-        return Ok(from_jiff(at));
+/// Fails with `bad-argument` unless `at` is in the years for which shifts can be computed.
+pub(crate) fn check_plausible(at: Timestamp) -> Result<Timestamp, ProtocolError> {
+    if !PLAUSIBLE.contains(&at) {
+        let message = "expected a time in the years from 2000 to 2199";
+        return Err(ProtocolError::bad_argument(message));
     }
-    let end = LocalTime(zone.to_local(now).0 + spec.period_ms() - MINUTE_MS);
-    Ok(zone.to_timestamp(spec.previous(end)))
+    Ok(at)
 }
 
 /// A period of local time on some days of the week. It may span midnight, and then belongs to the
@@ -315,9 +343,9 @@ impl Hours {
         })
     }
 
-    /// Returns the time of day at which the hours begin.
-    pub fn start(&self) -> TimeSpec {
-        TimeSpec::Daily(self.start * MINUTE_MS)
+    /// Returns the time of day at which the hours begin, in milliseconds since midnight.
+    pub fn start_ms(&self) -> i64 {
+        self.start * MINUTE_MS
     }
 
     /// Returns whether `at` is inside the hours, and the times between which that stays so.
@@ -436,7 +464,7 @@ impl TryFrom<Conditions> for Filter {
             (Some(hours), tz) => Some((Hours::parse(&hours)?, Zone::get(tz.as_deref())?)),
             (None, None) => None,
             (None, Some(_)) => {
-                let message = "tz requires hours, as in hours=8-22 tz=Europe/Berlin";
+                let message = "a time zone needs hours, such as 8-22";
                 return Err(ProtocolError::bad_argument(message));
             }
         };
@@ -449,10 +477,6 @@ impl From<Filter> for Conditions {
     fn from(filter: Filter) -> Conditions {
         filter.conditions()
     }
-}
-
-fn from_jiff(at: jiff::Timestamp) -> Timestamp {
-    Timestamp::from_unix_ms(at.as_millisecond())
 }
 
 /// Parses `H` or `H:MM` into the minute of the day, up to and including `24:00`.
@@ -496,7 +520,7 @@ mod tests {
     }
 
     fn at(text: &str) -> Timestamp {
-        from_jiff(text.parse().expect("a time"))
+        text.parse::<jiff::Timestamp>().expect("a time").into()
     }
 
     #[test]
@@ -549,27 +573,6 @@ mod tests {
     }
 
     #[test]
-    fn entered_time_is_its_next_occurrence() {
-        // 14:20:30 on a Tuesday in Berlin.
-        let now = at("2027-01-12T13:20:30Z");
-        for (text, expected) in [
-            ("14:20", "2027-01-12T13:20:00Z"),
-            ("14:19", "2027-01-13T13:19:00Z"),
-            ("Fri 18:00", "2027-01-15T17:00:00Z"),
-            ("tuesday 9:00", "2027-01-19T08:00:00Z"),
-            ("2027-07-01T18:00", "2027-07-01T16:00:00Z"),
-            ("2027-07-01 18:00", "2027-07-01T16:00:00Z"),
-            ("2027-10-31T01:30:00Z", "2027-10-31T01:30:00Z"),
-        ] {
-            assert_eq!(
-                parse_next_time(text, &berlin(), now),
-                Ok(at(expected)),
-                "{text}"
-            );
-        }
-    }
-
-    #[test]
     fn invalid_input_is_rejected_with_an_example() {
         for text in [
             "8",
@@ -589,17 +592,12 @@ mod tests {
             let error = Zone::get(Some(name)).expect_err(name);
             assert!(error.message.contains("Europe/Berlin"), "{name}");
         }
-        for text in [
-            "",
-            "9",
-            "24:00",
-            "Fri",
-            "Fry 9:00",
-            "2027-02-30T09:00",
-            "9999-01-01T00:00Z",
-        ] {
-            let error = TimeSpec::parse(text, &berlin()).expect_err(text);
-            assert!(error.message.contains("Fri 18:00"), "{text}");
+        for text in ["Fri", "tomorrow", "9999-01-01T00:00Z"] {
+            let when = text.parse().expect(text);
+            assert!(
+                TimeSpec::new(when, &berlin(), at("2027-01-12T13:20Z")).is_err(),
+                "{text}"
+            );
         }
     }
 

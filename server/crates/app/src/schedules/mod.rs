@@ -8,21 +8,22 @@ pub(crate) mod scheduler;
 pub mod timers;
 
 use super::context::{
-    Call, Caller, Outcome, OwnedCall, Result, Server, format_time, optional_pattern, parse_time,
-    text_reply,
+    Call, Caller, Outcome, OwnedCall, Result, Server, format_time, optional_pattern, text_reply,
 };
 use super::publish::parse_message;
 use super::publish::submission::PublishFuture;
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::{Tenant, network};
-use hubbub_broker::{ANONYMOUS_PREFIX, Principal, Rfc3339, TurnContext, check_size};
+use hubbub_broker::{ANONYMOUS_PREFIX, Principal, TurnContext, check_size};
+use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern, is_inbox, quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
 use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
-use hubbub_shared::{Timestamp, clock, datetime, duration};
+use hubbub_shared::zone::ClientZone;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::queue::Lease;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,8 @@ pub struct DueTime {
 }
 
 pub(super) async fn schedule(call: Arc<OwnedCall>) -> Result<Reply> {
-    let due = parse_due(&call.command().required("at")?, clock::timestamp())?;
+    let at = call.command().word("at")?.unwrap_or_default();
+    let due = parse_due(&at, &call.caller.zone, clock::timestamp())?;
     store_schedule(call, due, false).await
 }
 
@@ -67,7 +69,7 @@ async fn store_schedule(
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     call.authorize(Permission::Write, channel)?;
-    check_token_outlives(caller.principal(), at, &server.access)?;
+    check_token_outlives(caller, at, &server.access)?;
 
     let id = server.broker.channels.history.next_id(now, 1);
     let key = command.text("key")?.map(String::from);
@@ -110,57 +112,41 @@ async fn store_schedule(
     Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))
 }
 
-/// Parses a due time: a duration, RFC 3339, Unix seconds, or words such as `tomorrow, 10am`.
+/// Parses a due time, which is a [`When`] in `zone`.
 ///
 /// # Errors
 /// `bad-argument` if the text is not a time, or the time is past or too far ahead.
-pub fn parse_due(text: &str, now: Timestamp) -> Result<DueTime> {
+pub fn parse_due(text: &str, zone: &ClientZone, now: Timestamp) -> Result<DueTime> {
     let invalid = |message: String| Err(ProtocolError::bad_argument(message));
-    let due_at = parse_time(text, now, 1)
-        .or_else(|| {
-            let seconds = text.parse::<i64>().ok()?;
-            seconds.checked_mul(1000).map(Timestamp::from_unix_ms)
-        })
-        .or_else(|| {
-            let time = datetime::parse(text, &clock::local()).ok()?;
-            Some(Timestamp::from_unix_ms(time.timestamp_millis()))
-        });
-    let Some(due_at) = due_at else {
-        return invalid(format!(
-            "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not \
-             {}",
-            quote(text)
-        ));
-    };
+    let when: When = text.parse()?;
+    let due_at = when.resolve(now, Tense::Future, || zone.rules())?;
     if due_at < now {
-        let now = format_time(now);
-        return invalid(format!("{text} is in the past; the current time is {now}"));
+        let [due_at, now] = [due_at, now].map(|at| zone.readable(at));
+        return invalid(format!("{due_at} is in the past; it is now {now}"));
     }
     if due_at.since(now) > MAX_SCHEDULE_AHEAD {
         return invalid("a message can be scheduled at most a year ahead".to_owned());
     }
     Ok(DueTime {
         at: due_at,
-        delay: duration::parse(text).ok(),
+        delay: matches!(when, When::Distance(..)).then(|| due_at.since(now)),
     })
 }
 
-/// Checks that a principal's token will still be valid at `due_at`. Session tokens, which a
+/// Checks that a caller's token will still be valid at `due_at`. Session tokens, which a
 /// password login creates, are exempt, because a schedule remains valid after its session expires.
-fn check_token_outlives(
-    principal: &Principal,
-    due_at: Timestamp,
-    access: &AccessControl,
-) -> Result<()> {
+fn check_token_outlives(caller: &Caller, due_at: Timestamp, access: &AccessControl) -> Result<()> {
     let cache = access.cache();
-    let token = cache.token_of(principal).filter(|it| !it.is_session());
+    let token = cache
+        .token_of(caller.principal())
+        .filter(|it| !it.is_session());
     let expiry = token.and_then(|token| token.expires_at);
     let Some(expires_at) = expiry.filter(|at| *at <= due_at) else {
         return Ok(());
     };
     let message = format!(
-        "your token expires at {}; schedule an earlier time, or use a token that lasts longer",
-        Rfc3339::new(expires_at)
+        "your token expires on {}; schedule an earlier time, or use a token that lasts longer",
+        caller.zone.readable(expires_at)
     );
     Err(ProtocolError::new(Code::NotAllowed, message))
 }

@@ -232,7 +232,7 @@ impl<'r, 'a> PublishDraft<'r, 'a> {
     }
 
     /// Returns `true` if the body is a UnifiedPush message, which is published verbatim.
-    fn is_unified_push(&self) -> bool {
+    pub(crate) fn is_unified_push(&self) -> bool {
         self.get("unifiedpush").is_some_and(|text| is_truthy(&text))
             || self.request.header("content-encoding") == Some("aes128gcm")
     }
@@ -335,7 +335,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
     let mut linked_file = None;
     if let Some(url) = draft.get_url("attach") {
         check_url("attach", &url, 40013)?;
-        let name = get("filename").map_or_else(|| file_name(&url), Cow::into_owned);
+        let name = get("filename").map_or_else(|| notification::file_name(&url), Cow::into_owned);
         linked_file = Some(name.clone());
         set("attachment", &linked_attachment(name, &url, None));
     }
@@ -397,7 +397,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
                 "a delayed message must be stored, so it cannot use Cache: no",
             ));
         }
-        let due = parse_due(&at, clock::timestamp());
+        let due = parse_due(&at, &draft.request.zone(), clock::timestamp());
         publication.due = Some(due.map_err(|error| HttpError::new(40004, error.message))?);
     }
 
@@ -413,7 +413,8 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
     let is_file = filename.is_some()
         || draft.exceeds_max_text
         || body.len() > MAX_TEXT && draft.may_be_file() && alert_state.is_none();
-    let decoded = if is_file { None } else { decode_text(body) };
+    let is_text = !is_file && !lossy::is_binary(body);
+    let decoded = is_text.then(|| lossy::decode(body));
     let text = match decoded {
         Some(text) => match (message, text.trim()) {
             (message, "") => message,
@@ -479,30 +480,6 @@ pub(crate) fn linked_attachment(name: String, url: &str, media_type: Option<&str
         expires: None,
     };
     serde_json::to_string(&file).unwrap_or_default()
-}
-
-/// Returns the decoded last segment of a URL's path.
-pub(crate) fn file_name(url: &str) -> String {
-    let segments = url
-        .split(['?', '#'])
-        .next()
-        .unwrap_or_default()
-        .split('/')
-        .skip(3);
-    let last = segments
-        .filter(|segment| !segment.is_empty())
-        .last()
-        .unwrap_or("attachment");
-    percent_encoding::percent_decode_str(last)
-        .decode_utf8_lossy()
-        .into_owned()
-}
-
-/// Decodes a body as text, or returns `None` if it is binary.
-fn decode_text(body: &[u8]) -> Option<Cow<'_, str>> {
-    let is_utf8 = str::from_utf8(body).is_ok();
-    let is_text = is_utf8 || lossy::is_mostly_text(body) && infer::get(body).is_none();
-    is_text.then(|| lossy::decode(body))
 }
 
 /// Converts a Matrix push notification to a message for the channel named by its `pushkey`.

@@ -78,6 +78,7 @@ impl HttpSession {
             let request = HttpRequest::new(&parts)?;
             request.require_uncompressed()?;
             self.caller.hops = request.hops()?;
+            self.caller.zone = request.zone();
             let result = if let Some(endpoint) = Endpoint::parse(&request) {
                 error_response = error_format(endpoint, self.shared.server.is_drill());
                 self.require_ready()?;
@@ -241,7 +242,10 @@ impl HttpSession {
         } else {
             Some(self.read_body(body).await?)
         };
-        let bytes = bytes.map(|bytes| request.to_utf8(bytes));
+        let bytes = match bytes {
+            Some(bytes) if !draft.is_unified_push() => Some(request.to_utf8(bytes)),
+            verbatim => verbatim,
+        };
         draft.set_body(bytes.as_deref());
         if let Some(sequence_id) = sequence_id {
             draft.set_sequence_id(sequence_id);

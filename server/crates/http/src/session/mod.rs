@@ -256,7 +256,9 @@ impl HttpSession {
             None
         };
         if let Some((pending_login, credentials)) = login {
-            let result = pending_login.finish(server, &self.client).await;
+            let result = pending_login
+                .finish(server, &self.client, &self.caller.zone)
+                .await;
             self.require_open()?;
             self.finish_login(result, credentials)?;
         }

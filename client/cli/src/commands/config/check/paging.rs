@@ -190,7 +190,7 @@ impl<'a> Checker<'a> {
     }
 
     pub(super) async fn silence(&self, entry: &Entry) -> Result<Checked> {
-        let call = Call::for_entry(Op::Silence, entry);
+        let call = Call::for_entry(Op::Silence, entry).with("replace", true);
         let reply: SilencesReply = self.dry_run(entry, &call).await?;
         let silence = reply.silences.first().map(canonical::silence);
         let silence = silence.unwrap_or_else(|| entry.clone());

@@ -335,6 +335,16 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
 }
 
 #[test]
+fn unmuting_restores_the_level() {
+    let mut app = app_in_ops();
+    app.set_notify(app.active_index, NotifyLevel::All);
+    press(&mut app, "alt-m");
+    assert!(app.active().is_muted());
+    press(&mut app, "alt-m");
+    assert_eq!(app.active().notify, NotifyLevel::All);
+}
+
+#[test]
 fn page_rings_even_if_muted_but_not_twice_with_its_message() {
     let rings = |app: &mut App, is_page: bool, id: u64| {
         advance_clock(app, 2_000);

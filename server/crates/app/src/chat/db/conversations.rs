@@ -125,16 +125,26 @@ pub(crate) fn remove(sql: &mut dyn HubLock, account: &str, channel: &str) -> Res
     Ok(())
 }
 
-/// Sets the notification level of an existing conversation.
+/// Sets the notification level of an existing conversation, and remembers the old one for [`unmute`].
 pub(crate) fn set_notify(
     sql: &mut dyn HubLock,
     account: &str,
     channel: &str,
     level: NotifyLevel,
 ) -> Result<(), Error> {
-    let update =
-        "UPDATE conversation SET notify = $3 WHERE account = $1 AND channel = $2 AND notify <> $3";
+    let update = "UPDATE conversation SET notify = $3, unmuted = notify
+        WHERE account = $1 AND channel = $2 AND notify <> $3";
     if sql.execute(update, &[&account, &channel, &level.as_str()])? > 0 {
+        invalidate_contacts(sql, account, channel)?;
+    }
+    Ok(())
+}
+
+/// Restores the notification level that a conversation had before it was muted, if it is muted.
+pub(crate) fn unmute(sql: &mut dyn HubLock, account: &str, channel: &str) -> Result<(), Error> {
+    let update = "UPDATE conversation SET notify = unmuted
+        WHERE account = $1 AND channel = $2 AND notify = 'muted'";
+    if sql.execute(update, &[&account, &channel])? > 0 {
         invalidate_contacts(sql, account, channel)?;
     }
     Ok(())

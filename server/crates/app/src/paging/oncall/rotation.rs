@@ -630,7 +630,8 @@ mod tests {
         RotationSchedule {
             people: people.split(' ').map(person).collect(),
             every_s,
-            from: TimeSpec::parse(from, &zone).expect("a time"),
+            from: TimeSpec::new(from.parse().expect("a time"), &zone, Timestamp::EPOCH)
+                .expect("a time"),
             zone,
             hours: None,
         }

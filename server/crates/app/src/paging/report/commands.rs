@@ -43,7 +43,7 @@ struct Tally {
 pub(crate) async fn report(call: Arc<OwnedCall>) -> Result<Reply> {
     let max_bytes = lists::max_bytes(&call.caller)?;
     let begin = call.query(|sql, call| {
-        let period = Period::parse(&call.command(), clock::timestamp())?;
+        let period = Period::parse(call, clock::timestamp())?;
         let mut gaps = db::gaps(sql, period.times().start)?;
         gaps.retain(|(channel, _)| call.may(Permission::Read, channel));
         Ok((Arc::new(period), gaps.into_iter().map(|(_, end)| end).max()))

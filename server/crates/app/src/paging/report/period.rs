@@ -1,10 +1,11 @@
 //! The days that a report covers.
 
-use crate::context::Result;
+use crate::context::{OwnedCall, Result};
+use crate::paging::arguments;
 use crate::paging::time::{DAY_MS, LocalTime, TimeSpec, Zone};
 use hubbub_shared::Timestamp;
+use hubbub_shared::datetime::Tense;
 use hubbub_shared::names::quote;
-use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::REPORT_MONTHS;
 use std::ops::Range;
@@ -24,24 +25,31 @@ pub(super) struct Period {
 impl Period {
     /// Parses the arguments `month`, `from`, `to` and `tz`. Fails with `bad-argument`. This may read
     /// files.
-    pub(super) fn parse(command: &Command<'_>, now: Timestamp) -> Result<Period> {
-        let zone = Zone::get(command.text("tz")?.as_deref())?;
+    pub(super) fn parse(call: &OwnedCall, now: Timestamp) -> Result<Period> {
+        let command = &call.command();
+        let zone = Zone::of(&arguments::zone(call)?)?;
+        let parse = |text: &str| -> Result<LocalTime> {
+            Ok(zone.to_local(zone.resolve(text.parse()?, Tense::Past, now)?))
+        };
         let today = zone.to_local(now);
         let tomorrow = day_of(today) + 1;
         let earliest = first_day(today.month() - i64::from(REPORT_MONTHS));
 
-        let [month, from, to] = ["month", "from", "to"].map(|name| command.text(name));
+        let [month, from, to] = ["month", "from", "to"].map(|name| command.word(name));
         let days = match (month?, from?, to?) {
             (Some(month), None, None) => {
-                let month = parse_date(&format!("{month}-01"), &zone)
-                    .ok_or_else(|| invalid("a month such as 2027-01", &month))?
-                    .month();
+                let first = parse(&format!("{month}-01")).map_err(|_| {
+                    let message =
+                        format!("expected a month such as 2027-01, not {}", quote(&month));
+                    ProtocolError::bad_argument(message)
+                })?;
+                let month = first.month();
                 first_day(month)..first_day(month + 1)
             }
             (None, from, to) => {
-                let end = to.map_or(Ok(tomorrow), |to| Ok(parse_day(&to, &zone)? + 1))?;
+                let end = to.map_or(Ok(tomorrow), |to| parse(&to).map(|last| day_of(last) + 1))?;
                 let default = earliest.max(end - DEFAULT_DAYS);
-                from.map_or(Ok(default), |from| parse_day(&from, &zone))?..end
+                from.map_or(Ok(default), |from| parse(&from).map(day_of))?..end
             }
             _ => {
                 let message = "give either a month, or the first and the last day";
@@ -87,20 +95,4 @@ fn day_of(local: LocalTime) -> i64 {
 /// Returns the first day of a [`LocalTime::month`].
 fn first_day(month: i64) -> i64 {
     day_of(TimeSpec::Daily(0).in_month(month))
-}
-
-fn parse_day(text: &str, zone: &Zone) -> Result<i64> {
-    let date = parse_date(text, zone).ok_or_else(|| invalid("a date such as 2027-01-31", text))?;
-    Ok(day_of(date))
-}
-
-fn parse_date(text: &str, zone: &Zone) -> Option<LocalTime> {
-    match TimeSpec::parse(&format!("{text}T00:00"), zone) {
-        Ok(TimeSpec::Once(midnight)) => Some(midnight),
-        _ => None,
-    }
-}
-
-fn invalid(expected: &str, text: &str) -> ProtocolError {
-    ProtocolError::bad_argument(format!("expected {expected}, not {}", quote(text)))
 }

@@ -6,16 +6,14 @@ use crate::chat::db::conversations;
 use crate::context::{
     Call, Caller, Outcome, OwnedCall, Result, Server, SqlResult, format_time, validate_short_text,
 };
-use crate::paging::time::{Hours, Zone, parse_next_time};
+use crate::paging::time::{Hours, Zone};
 use crate::paging::{alerts, arguments, lists};
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_broker::Login;
 use hubbub_broker::quota::exceeded;
-use hubbub_shared::encoding::text::quoted;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
-use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -32,11 +30,14 @@ use std::time::Duration;
 /// The length of a silence that recurs without an end.
 const FOREVER: &str = "forever";
 
-/// When a silence applies, which also tells it from the others of its pattern.
+/// How far apart two starts may be and still be the same, in milliseconds. See [`make_unique`].
+const SAME_START_MS: u64 = 500;
+
+/// When a silence applies, which also tells it from its author's others of the same pattern.
 enum Start {
     Now,
     At(Timestamp),
-    Weekly(Hours, Zone),
+    Weekly(Hours),
 }
 
 /// The effect of a `silence` command.
@@ -118,17 +119,6 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
     });
 }
 
-/// Returns the command that lifts a silence.
-pub(crate) fn lift_command(silence: &Silence) -> String {
-    let mut command = format!("silence {} off", silence.pattern);
-    if let Some(hours) = silence.hours() {
-        command += &format!(" hours={}", quoted(&hours.to_string()));
-    } else if silence.is_planned {
-        command += &format!(" from={}", format_time(silence.since));
-    }
-    command
-}
-
 /// Finds the silences that the command refers to, changes them and saves the result.
 fn write(
     sql: &mut dyn Transaction,
@@ -143,26 +133,58 @@ fn write(
 
     let now = hubbub_store::now(sql)?;
     let command = &call.command();
-    let start = parse_start(command, now)?;
-    let mut change = Change::find(sql, pattern, &start, now)?;
+    let start = parse_start(call, now)?;
     let length = match (command.text("for")?, &start) {
         (Some(length), _) => length,
         (None, Start::Weekly(..)) => FOREVER.into(),
         (None, _) => command.required("for")?,
     };
-    if !length.eq_ignore_ascii_case(arguments::OFF) {
-        let mut new = parse_silence(call, pattern, start, &length, now)?;
-        // The start is part of a silence's identity.
-        while new.recurrence.is_some() && change.others.iter().any(|it| it.since == new.since) {
-            new.since = new.since.sub_ms(1);
-        }
-        if access.has_accounts() && !access.is_admin(call.login()) {
+    let is_lifting = length.eq_ignore_ascii_case(arguments::OFF);
+    let is_admin = !access.has_accounts() || access.is_admin(call.login());
+    let author = command.text("by")?;
+    if author.is_some() && !is_lifting {
+        let message = "only lifting a silence takes the name of its author";
+        return Err(ProtocolError::bad_argument(message).into());
+    }
+
+    let all = db::current(sql)?;
+    let is_meant = |old: &Silence| old.pattern == pattern.as_str() && start.matches(old, now);
+    // An admin who lifts the only such silence can mean no other.
+    let is_obvious = is_lifting && is_admin && all.iter().filter(|old| is_meant(old)).count() == 1;
+    let may_end = |old: &Silence| match &author {
+        Some(author) => visible_author(call, old).eq_ignore_ascii_case(author),
+        // Like a policy, a silence that recurs belongs to all admins.
+        None => is_own(call, old) || is_obvious || old.recurrence.is_some(),
+    };
+    let (ended, others) = all
+        .into_iter()
+        .partition(|old| is_meant(old) && may_end(old));
+    let mut change = Change {
+        pattern: pattern.clone(),
+        new: None,
+        ended,
+        others,
+    };
+
+    if !is_lifting {
+        let mut new = parse_silence(call, pattern, &start, &length, change.ended.last(), now)?;
+        make_unique(&mut new, &change.others);
+        if !is_admin {
             check_member_limits(&access, &new, &change.others, now)?;
         }
         check_quota(call, &new, &change.others)?;
         change.new = Some(new);
-    } else if change.ended.is_empty() && matches!(start, Start::Now) {
-        check_not_covered(pattern, &change.others, now)?;
+    } else if change.ended.is_empty() && author.is_none() {
+        if let Some(other) = change.others.iter().rfind(|other| is_meant(other)) {
+            let message = format!(
+                "{} is not yours; to lift it, name its author",
+                describe_silence(call, other)
+            );
+            return Err(ProtocolError::bad_argument(message).into());
+        }
+        if matches!(start, Start::Now) {
+            check_not_covered(pattern, &change.others, now)?;
+        }
     }
 
     if !is_dry_run {
@@ -171,30 +193,41 @@ fn write(
     Ok(change)
 }
 
-impl Change {
-    /// Returns the change that ends the silences of `pattern` with this `start`.
-    fn find(
-        sql: &mut dyn Sql,
-        pattern: &Pattern,
-        start: &Start,
-        now: Timestamp,
-    ) -> SqlResult<Change> {
-        let (ended, others) = db::current(sql)?.into_iter().partition(|old| {
-            old.pattern == pattern.as_str()
-                && match start {
-                    Start::Now => old.recurrence.is_none() && old.has_begun(now),
-                    Start::At(from) => old.recurrence.is_none() && old.since == *from,
-                    Start::Weekly(hours, _) => old.hours() == Some(*hours),
-                }
-        });
-        Ok(Change {
-            pattern: pattern.clone(),
-            new: None,
-            ended,
-            others,
-        })
+impl Start {
+    /// Returns `true` if `silence` has this start.
+    fn matches(&self, silence: &Silence, now: Timestamp) -> bool {
+        match (self, silence.hours()) {
+            (Start::Now, None) => silence.has_begun(now),
+            (Start::At(from), None) => silence.since.ms_since(*from).unsigned_abs() < SAME_START_MS,
+            (Start::Weekly(hours), Some(other)) => *hours == other,
+            _ => false,
+        }
     }
+}
 
+/// Returns `true` if the caller's account has set `silence`. Anonymous clients count as one account.
+fn is_own(call: &OwnedCall, silence: &Silence) -> bool {
+    silence.principal.without_credential() == call.caller.principal().without_credential()
+}
+
+/// Moves the start of `new` by a few milliseconds if one of `others` has the same, because the start
+/// is part of a silence's key.
+fn make_unique(new: &mut Silence, others: &[Silence]) {
+    // A planned start stays in its minute, and any other silence has begun.
+    let step_ms = if new.is_planned && new.recurrence.is_none() {
+        1
+    } else {
+        -1
+    };
+    while others
+        .iter()
+        .any(|other| other.pattern == new.pattern && other.since == new.since)
+    {
+        new.since = new.since.add_ms(step_ms);
+    }
+}
+
+impl Change {
     /// Returns `true` if the silences stay as they are.
     fn is_empty(&self) -> bool {
         self.ended == self.new.as_slice()
@@ -219,15 +252,41 @@ impl Change {
         let author = call.caller.actor().name;
         self.ended.iter().filter(move |old| old.author != author)
     }
+
+    /// Iterates over the silences that `login` may see, and that keep the pattern silent after the
+    /// new one, or although one was lifted.
+    fn remaining(
+        &self,
+        access: &AccessControl,
+        login: Option<&Login>,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &Silence> {
+        let name = self.pattern.as_str();
+        let end = self.new.as_ref().map_or(now, |new| new.period(now).end);
+        self.others.iter().filter(move |other| {
+            let period = other.period(now);
+            let is_covered = overlap(&other.pattern, name) == Some(true)
+                && covers(access, &other.pattern, name)
+                && period.contains(&end);
+            let is_left = self.new.is_none() && other.pattern == name;
+            (is_covered || is_left) && may_see(access, login, &other.pattern)
+        })
+    }
 }
 
 /// Reports a committed change to the audit log, all servers, the timers of alerts and open clients.
 async fn notify(call: &Arc<OwnedCall>, change: &Change) {
     let mut clauses = vec![match &change.new {
-        Some(new) => format!("set {}", describe_period(new)),
+        Some(new) => format!("set {}", describe_period(new, format_time)),
         None => "lifted".to_owned(),
     }];
-    clauses.extend(change.overruled(call).map(describe_ended));
+    for old in change.overruled(call) {
+        let period = describe_period(old, format_time);
+        clauses.push(format!(
+            "this ends the silence that {} had set {period}",
+            old.author
+        ));
+    }
     call.audit(&format!("silence/{}", change.pattern), &clauses.join("; "));
 
     call.server.delivery.propagate().await;
@@ -242,22 +301,23 @@ async fn notify(call: &Arc<OwnedCall>, change: &Change) {
 }
 
 fn reply(call: &OwnedCall, change: &Change) -> Reply {
+    let now = clock::timestamp();
     let mut warnings = Vec::new();
-    for mut old in change.overruled(call).cloned() {
-        call.visibility().redact_names([&mut old.author]);
-        warnings.push(describe_ended(&old));
+    for old in change.overruled(call) {
+        warnings.push(format!("this ends {}", describe_silence(call, old)));
+    }
+    for other in change.remaining(&call.server.access, call.login(), now) {
+        warnings.push(format!("{} remains", describe_silence(call, other)));
     }
     if let Some(new) = &change.new {
         return Reply::Silences(SilencesReply {
-            silences: vec![describe(new, clock::timestamp())],
+            silences: vec![describe(new, now)],
             warning: lists::warning(&warnings),
             truncated: false,
         });
     }
 
     let name = change.pattern.as_str();
-    let remaining = change.others.iter().find(|other| other.pattern == name);
-    warnings.extend(remaining.map(describe_remaining));
     if change.is_empty() {
         let missing = format!("{name} has no such silence; the silences command lists them");
         warnings.insert(0, missing);
@@ -268,49 +328,55 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
 }
 
 /// Parses the arguments `from`, `hours` and `tz`. This may read files.
-fn parse_start(command: &Command<'_>, now: Timestamp) -> Result<Start> {
-    let tz = command.text("tz")?;
-    let message = match (command.text("from")?, command.text("hours")?) {
-        (None, None) if tz.is_none() => return Ok(Start::Now),
-        (Some(from), None) => {
-            return parse_next_time(&from, &Zone::get(tz.as_deref())?, now).map(Start::At);
+fn parse_start(call: &OwnedCall, now: Timestamp) -> Result<Start> {
+    let command = &call.command();
+    let message = match (command.has("from"), command.text("hours")?) {
+        (false, None) if !command.has("tz") => return Ok(Start::Now),
+        (true, None) => {
+            return arguments::time(command, "from", &arguments::zone(call)?, now).map(Start::At);
         }
-        (None, Some(hours)) => {
-            return Ok(Start::Weekly(
-                Hours::parse(&hours)?,
-                Zone::get(tz.as_deref())?,
-            ));
-        }
-        (None, None) => "tz needs a start or hours, as in from=22:00 tz=Europe/Berlin",
-        (Some(_), Some(_)) => "a silence either has a start or recurs; leave out one of them",
+        (false, Some(hours)) => return Hours::parse(&hours).map(Start::Weekly),
+        (false, None) => "a time zone needs a start such as 22:00, or hours",
+        (true, Some(_)) => "a silence either has a start or recurs; leave out one of them",
     };
     Err(ProtocolError::bad_argument(message))
 }
 
-/// Returns the silence that the command sets.
+/// Returns the silence that the command sets in place of `old`. This may read files.
 fn parse_silence(
     call: &OwnedCall,
     pattern: &Pattern,
-    start: Start,
+    start: &Start,
     length: &str,
+    old: Option<&Silence>,
     now: Timestamp,
 ) -> Result<Silence> {
     let command = &call.command();
+    let is_whole = command.flag("replace")? == Some(true);
+    let kept = old.filter(|_| !is_whole);
+    let reason = match command.text("reason")? {
+        Some(reason) => validate_short_text(&reason, "a reason")?,
+        None => kept.map(|old| old.reason.clone()).unwrap_or_default(),
+    };
     let mut silence = Silence {
         pattern: pattern.to_string(),
         tenant: call.tenant(),
         author: call.caller.actor().name,
         principal: call.caller.principal().clone(),
-        reason: validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?,
+        reason,
         since: now,
         until: Timestamp::MAX,
         is_planned: !matches!(start, Start::Now),
         recurrence: None,
     };
-    match start {
+    match *start {
         Start::Now => {}
         Start::At(from) => silence.since = from,
-        Start::Weekly(hours, zone) => {
+        Start::Weekly(hours) => {
+            let zone = match kept.and_then(|old| old.recurrence.as_ref()) {
+                Some((_, zone)) if !command.has("tz") => zone.clone(),
+                _ => Zone::for_hours(&arguments::zone(call)?)?,
+            };
             silence.recurrence = Some((hours, zone));
             // Like a policy, it outlasts the login with which it was added.
             silence.principal = silence.principal.without_credential();
@@ -323,7 +389,7 @@ fn parse_silence(
 
     if silence.until <= now {
         let message =
-            "the silence would already be over; give a later time, as in from=\"Sat 22:00\"";
+            "the silence would already be over; give a later start, such as \"Sat 22:00\"";
         return Err(ProtocolError::bad_argument(message));
     }
     Ok(silence)
@@ -344,8 +410,10 @@ fn check_not_covered(pattern: &Pattern, others: &[Silence], now: Timestamp) -> R
     for other in others {
         if other.has_begun(now) && overlap(&other.pattern, pattern.as_str()) == Some(true) {
             let wider = &other.pattern;
-            let message = match other.recurrence {
-                Some(_) => format!("this silence recurs; {} lifts it", lift_command(other)),
+            let message = match other.hours() {
+                Some(hours) => {
+                    format!("the silence of {wider} recurs; to lift it, give its hours, {hours}")
+                }
                 None => format!("{pattern} has no silence of its own; lift that of {wider}"),
             };
             return Err(ProtocolError::bad_argument(message));
@@ -472,7 +540,7 @@ fn describe(silence: &Silence, now: Timestamp) -> SilenceInfo {
     }
 }
 
-fn describe_period(silence: &Silence) -> String {
+fn describe_period(silence: &Silence, format_time: impl Fn(Timestamp) -> String) -> String {
     if let Some((hours, zone)) = &silence.recurrence {
         return format!("for the hours {hours} in {}", zone.name());
     }
@@ -484,16 +552,19 @@ fn describe_period(silence: &Silence) -> String {
     }
 }
 
-fn describe_ended(silence: &Silence) -> String {
-    let period = describe_period(silence);
+/// Describes a silence to the caller, as in `the silence of ops that ann set until …`.
+fn describe_silence(call: &OwnedCall, silence: &Silence) -> String {
+    let author = visible_author(call, silence);
+    let period = describe_period(silence, |at| call.caller.zone.readable(at));
     format!(
-        "this ends the silence that {} had set {period}",
-        silence.author
+        "the silence of {} that {author} set {period}",
+        silence.pattern
     )
 }
 
-fn describe_remaining(silence: &Silence) -> String {
-    let period = describe_period(silence);
-    let command = lift_command(silence);
-    format!("the silence {period} remains; {command} lifts it")
+/// Returns the name of a silence's author, as the caller sees it.
+fn visible_author(call: &OwnedCall, silence: &Silence) -> String {
+    let mut author = silence.author.clone();
+    call.visibility().redact_names([&mut author]);
+    author
 }

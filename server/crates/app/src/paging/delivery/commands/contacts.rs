@@ -23,6 +23,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::zone::ClientZone;
 use hubbub_store::Sql;
 use std::sync::Arc;
 use std::time::Duration;
@@ -256,7 +257,12 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     let person = definition.person.clone().unwrap_or_default();
 
     let old_filter = old.as_ref().map(|old| old.filter.clone());
-    let filter = arguments::filter(command, &old_filter.unwrap_or_default())?;
+    // An admin means the person's day, if the hub knows where they live.
+    let zone = match draft.table.zone_of(&person) {
+        Some(zone) if !call.is_own_account(&person) => ClientZone::new(Some(zone.name())),
+        _ => call.caller.zone.clone(),
+    };
+    let filter = arguments::filter(command, &old_filter.unwrap_or_default(), &zone)?;
     definition.conditions = to_json(&filter);
     if let Some(text) = command.text("after")? {
         definition.after_s =

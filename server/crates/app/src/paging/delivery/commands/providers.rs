@@ -231,7 +231,14 @@ fn set(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
         .check()
         .map_err(|error| ProtocolError::bad_argument(error.0))?;
 
-    let reply = Done::new(format!("set provider {kind} to {}", provider.url));
+    let mut summary = format!("set provider {kind} to {}", provider.url);
+    if !command.has("url") {
+        summary += "; kept its URL";
+    }
+    if let Some(from) = from.as_ref().filter(|_| !command.has("from")) {
+        summary += &format!("; kept the sender {from}");
+    }
+    let reply = Done::new(summary);
     if old.is_some_and(|old| old.url == url && old.sender == from) {
         return Ok(reply);
     }

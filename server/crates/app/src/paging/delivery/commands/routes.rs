@@ -141,7 +141,7 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         _ => command.required("target")?.into_owned(),
     };
     let target = parse_target(draft.call, &source, &text)?;
-    let filter = arguments::filter(command, &Filter::default())?;
+    let filter = arguments::filter(command, &Filter::default(), &draft.call.caller.zone)?;
 
     let old = find_by_address(&draft.table, &source, &target.fingerprint());
     draft.reserve(usize::from(old.is_none()))?;
@@ -222,7 +222,11 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         source: Some(source.to_string()),
         target: new.target,
         fingerprint: new.fingerprint,
-        conditions: to_json(&arguments::filter(command, &old.filter)?),
+        conditions: to_json(&arguments::filter(
+            command,
+            &old.filter,
+            &draft.call.caller.zone,
+        )?),
         secret: kept_secret.or(new_secret.clone()),
         is_ended: old.definition.is_ended && !is_moved,
         ..old.definition.clone()

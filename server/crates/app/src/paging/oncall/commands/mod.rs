@@ -10,7 +10,7 @@ use super::policy::{Policy, Recipient};
 use super::rotation::{Rotation, Shift};
 use crate::context::{OwnedCall, Result, format_time, optional_pattern};
 use crate::paging::delivery::DeliveryTable;
-use crate::paging::time::{Filter, TimeSpec, Zone};
+use crate::paging::time::{Filter, TimeSpec};
 use crate::paging::{arguments, lists};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_broker::{AccountId, Login};
@@ -23,6 +23,7 @@ use hubbub_shared::protocol::oncall::{
     RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
 };
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
 
@@ -87,7 +88,7 @@ fn describe(
 ) -> Result<OncallReply> {
     let Viewer { call, now, .. } = *viewer;
     let table = viewer.coverage.table;
-    let at = arguments::time(&call.command(), "at", &Zone::get(None)?, now)?;
+    let at = arguments::time(&call.command(), "at", &call.caller.zone, now)?;
 
     let mut policies = Vec::from_iter(table.policies.iter());
     let mut relevant = policies.clone();
@@ -131,6 +132,7 @@ fn describe(
 pub(crate) fn reduction_warning(
     access: &Arc<AccessControl>,
     login: Option<Arc<Login>>,
+    zone: &ClientZone,
     before: &Forecast,
     after: &Forecast,
 ) -> Option<String> {
@@ -139,7 +141,12 @@ pub(crate) fn reduction_warning(
     let mut visible =
         reductions.filter(|problem| may_see_channel(access, login.as_deref(), &problem.channel));
     let listed = visible.by_ref().take(MAX_WARNINGS);
-    let mut lines = Vec::from_iter(listed.map(|it| redact(it, &visibility).to_string()));
+    let readable =
+        |at: &str| zone.readable(at.parse::<jiff::Timestamp>().unwrap_or_default().into());
+    let mut lines = Vec::new();
+    for problem in listed.map(|problem| redact(problem, &visibility)) {
+        lines.push(problem.describe(&problem.recipient, readable));
+    }
     if visible.next().is_some() {
         lines.push("the oncall command lists more".to_owned());
     }

@@ -10,9 +10,10 @@ use crate::paging::delivery::{DeliveryTable, Purpose};
 use crate::paging::oncall::forecast::example_channel;
 use crate::paging::oncall::policy::{DEFAULT_POLICY, Policy, PolicyStep, Recipient};
 use crate::paging::oncall::validate_name;
-use crate::paging::time::{Zone, parse_next_time};
+use crate::paging::time::check_plausible;
 use crate::paging::{arguments, lists};
 use hubbub_net::rt;
+use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
@@ -24,6 +25,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Op, clock};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -80,8 +82,11 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     };
     let preview_at = match preview.at {
         Some(text) => {
-            let parse = move || parse_next_time(&text, &Zone::get(None)?, clock::timestamp());
-            Some(rt::unblock(parse).await?)
+            let when: When = text.parse()?;
+            let zone = call.caller.zone.clone();
+            let now = clock::timestamp();
+            let at = rt::unblock(move || when.resolve(now, Tense::Present, || zone.rules()));
+            Some(check_plausible(at.await?)?)
         }
         None => None,
     };
@@ -174,7 +179,7 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
             ..Policy::default()
         },
     };
-    parse_options(command, &mut policy)?;
+    parse_options(command, &draft.call.caller.zone, &mut policy)?;
 
     let mut parser = StepParser {
         draft,
@@ -225,13 +230,13 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
 }
 
 /// Applies the command's channels, conditions and intervals to `policy`.
-fn parse_options(command: &Command<'_>, policy: &mut Policy) -> Result<()> {
+fn parse_options(command: &Command<'_>, zone: &ClientZone, policy: &mut Policy) -> Result<()> {
     let channels = arguments::list(command, "channels")?;
     if !channels.is_empty() {
         let patterns = channels.iter().map(|text| Pattern::parse(text));
         policy.channels = patterns.collect::<Result<_>>()?;
     }
-    policy.filter = arguments::filter(command, &policy.filter)?;
+    policy.filter = arguments::filter(command, &policy.filter, zone)?;
     policy.repeat_s = match command.text("repeat")?.as_deref() {
         None => policy.repeat_s,
         Some(GROWING) => None,

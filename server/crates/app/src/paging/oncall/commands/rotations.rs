@@ -12,6 +12,7 @@ use crate::paging::oncall::validate_name;
 use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
 use hubbub_shared::Timestamp;
+use hubbub_shared::datetime::When;
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
@@ -21,12 +22,14 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
 use hubbub_shared::protocol::oncall::{DEFAULT_SHIFT_S, RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::zone::ClientZone;
+use jiff::civil::Weekday;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time of day of a hand-over in a rotation without hours.
-const DEFAULT_TIME: &str = "09:00";
+/// The time of day of a hand-over in a rotation without hours, in milliseconds since midnight.
+const DEFAULT_TIME_MS: i64 = 9 * 3_600_000;
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
 /// How long a rotation is paged alone if it is put first in the default policy, in seconds.
 const HEAD_START_S: u64 = 15 * 60;
@@ -67,7 +70,7 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
         warning = Some(text);
     } else if action == Some("set") {
         let mut warnings = Vec::from_iter(warning);
-        warnings.extend(describe_leaver(rotation, changed.now));
+        warnings.extend(describe_leaver(rotation, &call.caller.zone, changed.now));
         warning = lists::warning(&warnings);
     }
     Ok(Reply::Rotation(Box::new(RotationReply {
@@ -91,9 +94,10 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         let mut rotations = Vec::new();
         let mut is_cut = false;
         for rotation in listed {
-            let zone = &rotation.schedule().0.zone;
-            let from = arguments::time(command, "from", zone, viewer.now)?;
-            let end = arguments::end(command, zone, from)?.unwrap_or(from + HORIZON);
+            let zone = or_zone_of(rotation, viewer.call.caller.zone.clone());
+            let from = arguments::time(command, "from", &zone, viewer.now)?;
+            let end = arguments::end(command, &rotation.schedule().0.zone, from)?;
+            let end = end.unwrap_or(from + HORIZON);
             let mut shifts = rotation.shifts(from..end);
             rotations.push(viewer.rotation(rotation, shifts.by_ref().take(MAX_LISTED_SHIFTS)));
             is_cut |= shifts.next().is_some();
@@ -118,7 +122,7 @@ pub(crate) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<
 
 /// Returns a warning if the person on call has been removed from the rotation, and only finishes
 /// their shift.
-fn describe_leaver(rotation: &Rotation, now: Timestamp) -> Option<String> {
+fn describe_leaver(rotation: &Rotation, zone: &ClientZone, now: Timestamp) -> Option<String> {
     let (schedule, applies_at) = rotation.schedule();
     let person = rotation.scheduled_at(now).person?;
     if schedule.people.contains(person) || rotation.shift_at(now).person != Some(person) {
@@ -128,7 +132,7 @@ fn describe_leaver(rotation: &Rotation, now: Timestamp) -> Option<String> {
         "{} leaves the rotation, but stays on call until {}, unless you run: hubbub rotation \
          override {} PERSON",
         person.name,
-        time_text(applies_at),
+        zone.readable(applies_at),
         rotation.name
     ))
 }
@@ -163,9 +167,12 @@ fn preview(rotation: &Rotation, now: Timestamp) -> Vec<Shift<'_>> {
     shifts
 }
 
-/// Formats a time for a sentence, in the form that clients convert to their user's zone.
-fn time_text(at: Timestamp) -> String {
-    format!("{}Z", TimeSpec::Once(LocalTime(at.unix_ms())))
+/// Returns `zone`, or the rotation's for a client that has declared none.
+fn or_zone_of(rotation: &Rotation, zone: ClientZone) -> ClientZone {
+    match zone.name() {
+        Some(_) => zone,
+        None => ClientZone::new(Some(rotation.schedule().0.zone.name())),
+    }
 }
 
 /// Creates a rotation, or changes the people and the options that the command gives.
@@ -178,9 +185,9 @@ pub(super) fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Vec
         Some(true) => None,
         _ => old.map(|old| old.schedule().0),
     };
-    let schedule = parse_schedule(call, command, kept)?;
-    let start = parse_start(command, &schedule.zone)?;
     let now = draft.now;
+    let schedule = parse_schedule(call, command, kept, now)?;
+    let start = parse_start(command, &schedule.zone, now)?;
 
     let (rotation, changes) = match old {
         None if draft.table.rotations.len() >= MAX_POLICIES => {
@@ -224,7 +231,10 @@ pub(super) fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Vec
             if rotation != *old && is_immediate {
                 changes.push("this applies at once, as if the rotation were new".to_owned());
             } else if rotation != *old && applies_at > now {
-                changes.push(format!("this applies from {}", time_text(applies_at)));
+                changes.push(format!(
+                    "this applies from {}",
+                    call.caller.zone.readable(applies_at)
+                ));
             }
             (rotation, changes)
         }
@@ -240,6 +250,7 @@ fn parse_schedule(
     call: &OwnedCall,
     command: &Command<'_>,
     old: Option<&RotationSchedule>,
+    now: Timestamp,
 ) -> Result<RotationSchedule> {
     let names = arguments::list(command, "people")?;
     let people = match old {
@@ -255,8 +266,9 @@ fn parse_schedule(
         }
     };
     let zone = match (command.text("tz")?, old) {
+        (Some(name), _) => Zone::get(Some(&name))?,
         (None, Some(old)) => old.zone.clone(),
-        (name, _) => Zone::get(name.as_deref())?,
+        (None, None) => Zone::for_hours(&call.caller.zone)?,
     };
     let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
     let every_s = every_s.unwrap_or(DEFAULT_SHIFT_S);
@@ -265,14 +277,17 @@ fn parse_schedule(
         Some(arguments::OFF) => None,
         Some(text) => Some(Hours::parse(text)?),
     };
-    let time = hours.map_or(DEFAULT_TIME.to_owned(), |hours| hours.start().to_string());
-    let from = match (command.text("from")?, old) {
-        (Some(text), _) => TimeSpec::parse(&text, &zone)?,
+    let time_ms = hours.map_or(DEFAULT_TIME_MS, |hours| hours.start_ms());
+    let from = match (command.word("from")?, old) {
+        (Some(text), _) => TimeSpec::new(text.parse()?, &zone, now)?,
         (None, Some(old)) => old.from,
         // Monthly shifts begin on the first day of the month.
-        _ if whole_months(every_s).is_some() => TimeSpec::parse(&time, &zone)?,
-        _ => TimeSpec::parse(&format!("Mon {time}"), &zone)?,
+        _ if whole_months(every_s).is_some() => TimeSpec::Daily(time_ms),
+        _ => TimeSpec::weekly(Weekday::Monday, time_ms),
     };
+    if let TimeSpec::Once(_) = from {
+        check_repeatable(command, "from")?;
+    }
     Ok(RotationSchedule {
         people,
         every_s,
@@ -282,15 +297,25 @@ fn parse_schedule(
     })
 }
 
-fn parse_start(command: &Command<'_>, zone: &Zone) -> Result<Option<LocalTime>> {
-    let text = command.text("start")?;
-    match text.map(|text| TimeSpec::parse(&text, zone)) {
-        None => Ok(None),
-        Some(Ok(TimeSpec::Once(start))) => Ok(Some(start)),
-        Some(_) => Err(ProtocolError::bad_argument(
-            "start must be the date on which the first person takes over, such as 2027-01-04T09:00",
-        )),
+fn parse_start(command: &Command<'_>, zone: &Zone, now: Timestamp) -> Result<Option<LocalTime>> {
+    let Some(text) = command.word("start")? else {
+        return Ok(None);
+    };
+    check_repeatable(command, "start")?;
+    LocalTime::resolve(text.parse()?, zone, now).map(Some)
+}
+
+/// Fails with `bad-argument` if a command states a whole rotation, as a configuration file does, and
+/// its time `name` would mean another on each day.
+fn check_repeatable(command: &Command<'_>, name: &str) -> Result<()> {
+    if command.flag("replace")? == Some(true)
+        && let Some(text) = command.word(name)?
+        && !text.parse::<When>()?.is_fixed()
+    {
+        let message = format!("{name} must be a date here, such as \"2027-01-04 09:00\"");
+        return Err(ProtocolError::bad_argument(message));
     }
+    Ok(())
 }
 
 fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
@@ -333,10 +358,7 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
             return Err(ProtocolError::bad_argument(message).into());
         }
     };
-    let zone = match command.text("tz")? {
-        Some(name) => Zone::get(Some(&name))?,
-        None => rotation.schedule().0.zone.clone(),
-    };
+    let zone = or_zone_of(&rotation, arguments::zone(call)?);
     let keeps_hours = match command.text("hours")?.as_deref() {
         None => true,
         Some(arguments::OFF) => false,
@@ -347,10 +369,13 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
         }
     };
     let start = arguments::time(command, "from", &zone, now)?;
-    let end =
-        arguments::end(command, &zone, start)?.unwrap_or_else(|| rotation.next_hand_over(start));
+    // Days end at the time of day at which they began, on the clocks of whoever typed the start.
+    let calendar = Zone::of(&zone).unwrap_or_else(|_| rotation.schedule().0.zone.clone());
+    let end = arguments::end(command, &calendar, start)?;
+    let end = end.unwrap_or_else(|| rotation.next_hand_over(start));
     if end <= now {
-        let message = "the override would already be over; give a later time, as in from=\"Fri 18:00\" for=2d";
+        let message =
+            "the override would already be over; give a later start, such as \"Fri 18:00\"";
         return Err(ProtocolError::bad_argument(message).into());
     }
     let limit = draft.share_of(MAX_ROTATION_ITEMS);
@@ -369,8 +394,8 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
         "added override {}: {} is on call from {} until {}",
         added.id,
         added.person.name,
-        time_text(start),
-        time_text(end)
+        zone.readable(start),
+        zone.readable(end)
     );
     if added.keeps_hours {
         change += ", only during the rotation's hours (set hours to off to cover the rest)";
