@@ -220,7 +220,7 @@ fn lengths_keep_their_units() {
 
     // Clocks go forward on the next day.
     for (length, end) in [("1d", "2060-03-28T07:00"), ("24h", "2060-03-28T08:00")] {
-        let add = "rotation override ops bob --from 2060-03-27T09:00 --hours off --dry-run --json";
+        let add = "rotation override ops bob --from 2060-03-27T08:00Z --hours off --dry-run --json";
         let reply = run(&hub, &format!("{add} --for {length}"), "").json();
         let added = &reply[0]["rotation"]["overrides"][0];
         assert!(added["end"].as_str().unwrap().starts_with(end), "{added}");

@@ -198,7 +198,7 @@ fn since_replays_history() {
 
     let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "3600"]);
     assert!(
-        invalid.failed(EXIT_USAGE).contains("an age such as 10m"),
+        invalid.failed(EXIT_USAGE).contains("needs its unit"),
         "{invalid:?}"
     );
 }

@@ -67,11 +67,19 @@ fn schedules_are_listed_and_canceled() {
 fn invalid_times_are_explained() {
     let hub = Hub::start();
     for (args, expected) in [
-        (["pub", "ops", "x", "--at", "whenever"], "try 9:30"),
+        (["pub", "ops", "x", "--at", "whenever"], "such as 9:30"),
         (
             ["pub", "ops", "x", "--at", "2020-01-01 9:30"],
-            "time is in the past: on 1 Jan 2020 at 9:30",
+            "Wed 1 Jan 2020 at 09:30",
         ),
+    ] {
+        let refused = hubbub(&hub, args);
+        assert!(
+            refused.failed(EXIT_REJECTED).contains(expected),
+            "{refused:?}"
+        );
+    }
+    for (args, expected) in [
         (["pub", "ops", "x", "--in", "soon"], "try 500ms"),
         (
             ["pub", "ops", "-", "--in", "1h"],

@@ -44,6 +44,7 @@ fn refusal(client: &mut Client, command: &str) -> String {
 fn every_command_reads_a_time_in_the_zone_of_its_caller(world: &World) {
     let mut f = Fixture::new(world.hub().start());
     let mut ann = admin(&mut f, "ann", NEW_YORK);
+    f.run("account add bot");
     f.run("rotation set ops ann tz=Asia/Tokyo");
     for time in [
         "tomorrow 9:30",
@@ -59,7 +60,7 @@ fn every_command_reads_a_time_in_the_zone_of_its_caller(world: &World) {
                 "rotation override ops from=TIME dry_run=on",
                 "/rotation/overrides/0/start",
             ),
-            ("token create ann expires=TIME", "/expires_at"),
+            ("token create bot expires=TIME", "/expires_at"),
             ("invite create expires=TIME", "/expires_at"),
         ] {
             let command = command.replace("TIME", &format!("\"{time}\""));
@@ -68,8 +69,8 @@ fn every_command_reads_a_time_in_the_zone_of_its_caller(world: &World) {
         }
     }
 
-    let reply = run(&mut ann, r#"rotation set web ann start="tomorrow 9:30""#);
-    assert_eq!(reply["rotation"]["start"], "2035-01-01T09:30");
+    let reply = run(&mut ann, r#"rotation set web ann start="tomorrow 9:00""#);
+    assert_eq!(reply["rotation"]["start"], "2035-01-01T09:00");
     let reply = run(&mut ann, r#"rotation set db ann from="6pm Friday""#);
     assert_eq!(reply["rotation"]["from"], "Fri 18:00");
     let file = json!({

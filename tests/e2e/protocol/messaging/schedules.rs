@@ -82,7 +82,7 @@ fn invalid_schedules_are_rejected_with_hint() {
         (
             "schedule ops whenever standup",
             "bad-argument",
-            "such as 9:30 or 2026-05-01T09:30:00Z",
+            "such as 9:30",
         ),
         (
             "schedule ops 2020-01-01T00:00:00Z standup",

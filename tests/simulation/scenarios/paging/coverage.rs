@@ -62,7 +62,7 @@ fn change_that_reduces_coverage_says_so(world: &World) {
         ),
         (
             "rotation override ops absent from=2035-01-05T18:00 for=1d",
-            "from 2035-01-05T18:00Z until 2035-01-06T18:00Z: absent has no",
+            "from Fri 5 Jan at 18:00 UTC until Sat 6 Jan at 18:00 UTC: absent has no",
             "rotation cancel ops 1",
         ),
         (
@@ -396,13 +396,13 @@ fn unknown_people_zones_and_times_are_rejected_with_an_example(world: &World) {
         ("policy set ops nobody", "person:NAME"),
         ("rotation set ops tz=Mars/Olympus", "Europe/Berlin"),
         ("policy set ops hours=8-22 tz=Mars/Olympus", "Europe/Berlin"),
-        ("rotation set ops from=25:00", "such as 18:00"),
-        ("rotation override ops bob from=someday", "such as 18:00"),
+        ("rotation set ops from=25:00", "such as 9:30"),
+        ("rotation override ops bob from=someday", "such as 9:30"),
         (
             "rotation override ops bob from=2020-01-01T00:00 for=1d",
-            "for=2d",
+            "Fri 18:00",
         ),
-        ("oncall ops at=someday", "such as 18:00"),
+        ("oncall ops at=someday", "such as 9:30"),
         ("rotation set ops every=5m", "such as 12h"),
         ("policy set ops hours=late tz=UTC", "such as 8-22"),
         ("policy set ops soon=admins", "such as 90s"),

@@ -277,7 +277,7 @@ fn override_keeps_the_hours_unless_it_would_do_nothing(world: &World) {
 
     let change = add(&mut f, "cat");
     assert!(
-        change.contains("until 2035-01-08T00:00Z, only during"),
+        change.contains("until Mon 8 Jan at 00:00 UTC, only during"),
         "{change}"
     );
     assert_eq!(add(&mut f, "cat"), "[]");

@@ -336,6 +336,8 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
 
 #[test]
 fn unmuting_restores_the_level() {
+    use hubbub_shared::protocol::conversation::NotifyLevel;
+
     let mut app = app_in_ops();
     app.set_notify(app.active_index, NotifyLevel::All);
     press(&mut app, "alt-m");

@@ -369,8 +369,10 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
         }
     };
     let start = arguments::time(command, "from", &zone, now)?;
-    // Days end at the time of day at which they began, on the clocks of whoever typed the start.
-    let calendar = Zone::of(&zone).unwrap_or_else(|_| rotation.schedule().0.zone.clone());
+    let calendar = match command.text("tz")? {
+        Some(name) => Zone::get(Some(&name))?,
+        None => rotation.schedule().0.zone.clone(),
+    };
     let end = arguments::end(command, &calendar, start)?;
     let end = end.unwrap_or_else(|| rotation.next_hand_over(start));
     if end <= now {
