@@ -924,7 +924,7 @@
  * @property {boolean} self
  * @property {string} state
  * @property {number} uptime_s
- * @property {string} [version]
+ * @property {string} version
  */
 
 /**
@@ -1164,6 +1164,7 @@
  * @property {unknown} [direct]
  * @property {unknown} [ordered]
  * @property {unknown} [code]
+ * @property {unknown} [tz]
  */
 
 /**
@@ -1537,7 +1538,9 @@
  * @property {string | number | boolean | readonly string[]} [from]
  * @property {string | number | boolean | readonly string[]} [hours]
  * @property {string | number | boolean | readonly string[]} [tz]
+ * @property {string | number | boolean | readonly string[]} [by]
  * @property {string} [reason]
+ * @property {unknown} [replace]
  * @property {unknown} [dry_run]
  */
 
