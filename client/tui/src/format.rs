@@ -38,7 +38,7 @@ pub(crate) fn push_incoming(
             // The line editor prints only complete lines.
             out.insert(out.len() - 1, BELL);
         }
-        StreamItem::Change(_) | StreamItem::Replayed(..) | StreamItem::Closed => {}
+        StreamItem::Change(_) | StreamItem::Closed => {}
     }
 }
 

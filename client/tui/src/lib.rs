@@ -12,7 +12,6 @@ mod local_commands;
 mod parser;
 mod piped;
 mod plain;
-mod replay;
 mod reply;
 mod session;
 mod stream;

@@ -1,14 +1,12 @@
 //! Merges a session's subscriptions, service requests and connection events into one stream.
 
 use crate::account::AccountFeeds;
-use crate::replay::{Replayed, replay};
-use futures::future::LocalBoxFuture;
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use hubbub_client::conversation::ConversationChange;
 use hubbub_client::direct::is_direct_channel;
 use hubbub_client::{
-    Client, Delivery, Error, Event, Events, Gap, IncomingRequest, Message, MessageId, Notice,
-    Requests, Subscription,
+    Client, Delivery, Event, Events, Gap, IncomingRequest, Message, MessageId, Notice, Requests,
+    Subscription,
 };
 use hubbub_console::exit::Failure;
 use hubbub_shared::encoding::escape::escape_text;
@@ -18,7 +16,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 /// Maximum number of requests awaiting `/respond`. Beyond it, the oldest is dropped and its caller
 /// receives an error.
@@ -42,8 +40,6 @@ pub(crate) enum StreamItem {
     Event(Event),
     /// A change to the conversations that the hub stores for the account.
     Change(ConversationChange),
-    /// The result of the [`SessionStream::replay`] with this serial number.
-    Replayed(u64, Result<Vec<Message>, String>),
     /// A request to a service that this session provides.
     Request(Request),
     /// The subscription to this pattern has ended, because the hub rejected it after a reconnect.
@@ -59,8 +55,6 @@ pub(crate) struct SessionStream {
     /// The index of the subscription being read, and the number of consecutive messages read from
     /// it.
     round_robin: (usize, usize),
-    /// The items that were taken from the subscriptions' queues before a replay, oldest first.
-    backlog: VecDeque<StreamItem>,
     services: Vec<(String, Requests)>,
     /// The requests that are awaiting `/respond`, oldest first.
     requests: VecDeque<IncomingRequest>,
@@ -81,30 +75,9 @@ pub(crate) struct SessionStream {
 
 struct JoinedPattern {
     pattern: Pattern,
-    source: StreamSource,
+    subscription: Subscription,
     /// Whether this is one of the account's channels, rather than one that the user has joined.
     is_feed: bool,
-    /// Whether the subscription is a member of a consumer group.
-    is_group: bool,
-}
-
-/// Where the messages of a joined pattern come from.
-pub(crate) enum StreamSource {
-    Live(Subscription),
-    /// A replay in progress, with its serial number.
-    Replay(u64, LocalBoxFuture<'static, Replayed>),
-    /// The hub has rejected the subscription after a replay.
-    Ended,
-}
-
-impl StreamSource {
-    /// Unsubscribes and, unless a replay is in progress, waits for the hub to confirm.
-    pub(crate) async fn unsubscribe(self) -> Result<(), Error> {
-        match self {
-            Self::Live(subscription) => subscription.unsubscribe().await,
-            Self::Replay(..) | Self::Ended => Ok(()),
-        }
-    }
 }
 
 impl SessionStream {
@@ -113,7 +86,6 @@ impl SessionStream {
             events: client.events(),
             subscriptions: Vec::new(),
             round_robin: (0, 0),
-            backlog: VecDeque::new(),
             services: Vec::new(),
             requests: VecDeque::new(),
             pending_reconnect: None,
@@ -150,48 +122,14 @@ impl SessionStream {
     }
 
     /// Adds a subscription, unless there already is one for `pattern`.
-    pub(crate) fn join(&mut self, pattern: Pattern, subscription: Subscription, is_group: bool) {
+    pub(crate) fn join(&mut self, pattern: Pattern, subscription: Subscription) {
         if !self.is_joined(pattern.as_str()) {
             self.subscriptions.push(JoinedPattern {
                 pattern,
-                source: StreamSource::Live(subscription),
+                subscription,
                 is_feed: false,
-                is_group,
             });
         }
-    }
-
-    /// Starts fetching the messages of a joined `pattern` after `since`, replacing any replay of it
-    /// in progress. The result is yielded as [`StreamItem::Replayed`] with `serial`.
-    ///
-    /// # Errors
-    /// Returns the reason if `pattern` is not joined, or was joined with a consumer group.
-    pub(crate) fn replay(
-        &mut self,
-        client: &Client,
-        pattern: Pattern,
-        since: MessageId,
-        serial: u64,
-    ) -> Result<(), &'static str> {
-        // The subscription may hold the only copy of a message that other patterns match too, or
-        // have yielded one that they still hold. Empty all queues before it is replaced.
-        let mut cx = Context::from_waker(Waker::noop());
-        while let Poll::Ready(incoming) = self.poll_subscriptions(&mut cx, false) {
-            self.backlog.push_back(incoming);
-        }
-
-        let index = self.position(&pattern).ok_or("not subscribed")?;
-        if self.subscriptions[index].is_group {
-            return Err("the pattern was joined with a group");
-        }
-
-        // Of several matching subscriptions, only the first one yields a message. Put the new one
-        // last, because it misses the messages that arrive before it is live.
-        let mut joined = self.subscriptions.remove(index);
-        let replayed = replay(client.clone(), pattern, since);
-        joined.source = StreamSource::Replay(serial, replayed.boxed_local());
-        self.subscriptions.push(joined);
-        Ok(())
     }
 
     /// Replaces the subscriptions to the account's channels.
@@ -201,9 +139,8 @@ impl SessionStream {
             .into_iter()
             .map(|(pattern, subscription)| JoinedPattern {
                 pattern,
-                source: StreamSource::Live(subscription),
+                subscription,
                 is_feed: true,
-                is_group: false,
             });
         self.subscriptions.splice(..0, feeds);
     }
@@ -214,9 +151,9 @@ impl SessionStream {
     }
 
     /// Removes a subscription.
-    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<StreamSource> {
+    pub(crate) fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
         let index = self.position(pattern)?;
-        Some(self.subscriptions.remove(index).source)
+        Some(self.subscriptions.remove(index).subscription)
     }
 
     /// Returns the index of the subscription with which the user has joined `pattern`.
@@ -254,9 +191,6 @@ impl SessionStream {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<StreamItem> {
         if self.closed {
             return Poll::Pending;
-        }
-        if let Some(incoming) = self.backlog.pop_front() {
-            return Poll::Ready(incoming);
         }
 
         // Do not read further events while `Reconnected` is held back. If the event stream has
@@ -380,26 +314,7 @@ impl SessionStream {
         while empty_polls < self.subscriptions.len() {
             let index = self.round_robin.0 % self.subscriptions.len();
             let burst = self.round_robin.1;
-            let source = &mut self.subscriptions[index].source;
-            let polled = match source {
-                StreamSource::Live(subscription) => subscription.poll_next_unpin(cx),
-                StreamSource::Replay(serial, replay) => match replay.poll_unpin(cx) {
-                    Poll::Ready(Replayed {
-                        messages,
-                        subscription,
-                    }) => {
-                        let item = StreamItem::Replayed(
-                            *serial,
-                            messages.map_err(|error| error.to_string()),
-                        );
-                        *source = subscription.map_or(StreamSource::Ended, StreamSource::Live);
-                        return Poll::Ready(item);
-                    }
-                    Poll::Pending => Poll::Pending,
-                },
-                StreamSource::Ended => Poll::Ready(None),
-            };
-            match polled {
+            match self.subscriptions[index].subscription.poll_next_unpin(cx) {
                 Poll::Ready(Some(delivery)) => {
                     empty_polls = 0;
                     self.round_robin = if burst + 1 < MAX_BURST {
@@ -427,14 +342,12 @@ impl SessionStream {
         Poll::Pending
     }
 
-    /// Returns `true` if the subscription at `index` is the first live one that matches `channel`,
+    /// Returns `true` if the subscription at `index` is the first one that matches `channel`,
     /// or if none matches.
     fn is_first_match(&self, index: usize, channel: &str) -> bool {
         self.subscriptions
             .iter()
-            .position(|joined| {
-                matches!(joined.source, StreamSource::Live(_)) && joined.pattern.matches(channel)
-            })
+            .position(|joined| joined.pattern.matches(channel))
             .is_none_or(|first| first == index)
     }
 

@@ -5,17 +5,13 @@
 
 use crate::parser::InputMode;
 use crate::session::{ChatOutcome, ChatSession, Execution};
-use crate::stream::StreamItem;
 use async_io::{Timer, block_on};
-use futures::future::{Either, join, select};
-use hubbub_client::Event;
+use futures::future::{Either, select};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Exit;
 use hubbub_console::style::Style;
-use hubbub_shared::names::Pattern;
 use hubbub_test_server::Hub;
 use std::path::Path;
-use std::pin::pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -294,62 +290,5 @@ fn script_mode_confirms_publishes_unless_quiet() {
         assert_eq!(script.run_ok("hush").await, "");
         assert!(script.run_err("/nonsense").await.starts_with("bad-command"));
         assert!(matches!(script.0.start("quit"), Execution::Quit));
-    });
-}
-
-#[test]
-fn replay_of_pattern_neither_loses_nor_repeats_messages_of_other_subscriptions() {
-    for patterns in ["ops.> ops.db", "ops.> ops.*"] {
-        publish_during_replays(patterns);
-    }
-}
-
-/// Joins `patterns` and replays `ops.>` again and again. Asserts that the messages published
-/// meanwhile arrive once each.
-fn publish_during_replays(patterns: &str) {
-    const COUNT: u64 = 200;
-    block_on(async {
-        let hub = Hub::start("alpha");
-        let mut eve = TestSession::interactive(&hub, "eve").await;
-        let mut bob = TestSession::interactive(&hub, "bob").await;
-        // This keeps `ops.>` the hub's oldest pattern, which it names in `via`.
-        eve.run_ok("/join ops.>").await;
-        bob.run_ok(&format!("/join {patterns}")).await;
-        let client = bob.0.client().clone();
-        let stream = &mut bob.0.stream;
-        let publish = || eve.0.client().publish("ops.db", "x");
-
-        // Only one copy of the first message has been read when the replay starts.
-        let since = publish().await.unwrap().id;
-        client.flush().await.unwrap();
-        assert!(matches!(stream.next().await, StreamItem::Message(_)));
-        let pattern = Pattern::parse("ops.>").unwrap();
-        stream.replay(&client, pattern.clone(), since, 0).unwrap();
-
-        let send = async {
-            for _ in 1..COUNT {
-                publish().await.unwrap();
-            }
-        };
-        let receive = async {
-            for seq in 2..=COUNT {
-                loop {
-                    match stream.next().await {
-                        StreamItem::Message(message) => {
-                            break assert_eq!(message.seq.get(), seq, "{patterns}");
-                        }
-                        StreamItem::Replayed(_, Ok(_)) => {
-                            stream.replay(&client, pattern.clone(), since, 0).unwrap();
-                        }
-                        // The replay lacks what the hub has sent to the other subscription.
-                        StreamItem::Event(Event::Gap(_)) => {}
-                        other => panic!("{patterns}: {other:?}"),
-                    }
-                }
-            }
-        };
-        let both = pin!(join(send, receive));
-        let finished = select(both, Timer::after(TIMEOUT)).await;
-        assert!(matches!(finished, Either::Left(_)), "timed out");
     });
 }

@@ -511,18 +511,6 @@ impl EventLoop {
                         self.session.stream.leave(&pattern);
                         has_unsubscribed = true;
                     }
-                    UiEffect::Replay {
-                        pattern,
-                        since,
-                        serial,
-                    } => {
-                        let client = self.session.client().clone();
-                        if let Err(reason) =
-                            self.session.stream.replay(&client, pattern, since, serial)
-                        {
-                            self.app.handle_replayed(serial, Err(reason.to_owned()));
-                        }
-                    }
                     UiEffect::Bell => self.screen.ring_bell()?,
                     UiEffect::Copy(text) => self.screen.copy(&text)?,
                     UiEffect::SaveHistory(line) => self.history.add(&line),

@@ -128,7 +128,6 @@ enum ChatChange {
     Joined {
         pattern: Pattern,
         subscription: Subscription,
-        is_group: bool,
     },
     Feeds(AccountFeeds),
     Serving(String, Requests),
@@ -404,7 +403,6 @@ impl ChatSession {
                     Ok(subscription) => outcome.changes.push(ChatChange::Joined {
                         pattern,
                         subscription,
-                        is_group: group.is_some(),
                     }),
                     Err(e) => {
                         joined.retain(|p| *p != pattern.as_str());
@@ -553,10 +551,9 @@ impl ChatSession {
                 ChatChange::Joined {
                     pattern,
                     subscription,
-                    is_group,
                 } => {
                     self.denied.retain(|denied| *denied != pattern);
-                    self.stream.join(pattern, subscription, is_group);
+                    self.stream.join(pattern, subscription);
                 }
                 ChatChange::Denied(pattern) if self.denied.contains(&pattern) => {}
                 ChatChange::Denied(pattern) => self.denied.push(pattern),

@@ -149,8 +149,7 @@ impl App {
             c.scrollback.amend(amended);
             c.sync.stale = c.synced_channel().is_some();
 
-            // A page in flight may still have the original. A canceled replay starts again when
-            // its conversation is shown.
+            // A page in flight may still have the original.
             if let Some((page, _)) = c.paging.loading {
                 c.paging.cancel();
                 self.request_page(index, page);

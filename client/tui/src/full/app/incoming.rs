@@ -44,7 +44,6 @@ impl App {
             StreamItem::Gap(gap) => self.handle_gap(&gap),
             StreamItem::Event(event) => self.handle_event(event),
             StreamItem::Change(change) => self.handle_change(change),
-            StreamItem::Replayed(serial, result) => self.handle_replayed(serial, result),
             StreamItem::Request(request) => self.handle_request(&request),
             StreamItem::Unsubscribed(pattern) => {
                 let text = format!(

@@ -8,7 +8,6 @@ mod commands;
 mod conversations;
 mod incoming;
 mod input;
-mod patterns;
 mod queries;
 mod reading;
 mod results;
@@ -65,12 +64,6 @@ pub(super) enum UiEffect {
     Unsubscribe(Pattern),
     /// Subscribes to the account's direct conversations and to the changes of its list.
     SubscribeFeeds(Vec<Pattern>),
-    /// Fetches the messages of a subscribed pattern after `since`.
-    Replay {
-        pattern: Pattern,
-        since: MessageId,
-        serial: u64,
-    },
     /// Rings the terminal bell.
     Bell,
     /// Copies text to the clipboard.

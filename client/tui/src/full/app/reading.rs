@@ -37,8 +37,7 @@ impl App {
     /// Positions the active conversation once its counts are known, loading messages if necessary.
     pub(super) fn open_active(&mut self) {
         let c = self.active();
-        let is_stored = c.history_channel().is_some() || c.wildcard().is_some();
-        let needs_page = is_stored && !c.paging.loaded;
+        let needs_page = c.history_channel().is_some() && !c.paging.loaded;
         // Without an account or a marker, there are no earlier messages to count.
         let is_new = self.identity.account.is_none() && c.read.marker.is_none();
         let is_counted = c.sync.settled || is_new || c.synced_channel().is_none();
@@ -50,19 +49,6 @@ impl App {
         let unread = c.unread;
         if (1..=std::mem::take(&mut self.seen_while_opening)).contains(&unread) {
             self.active_mut().mark_read();
-        }
-
-        let c = self.active();
-        let has_jump = matches!(&self.jump, Some(jump) if c.includes(&jump.channel));
-        if c.wildcard().is_some() && (needs_page || !(has_jump || c.has_first_unread())) {
-            if self.connection.lost_at.is_none() {
-                self.opening = false;
-                self.replay_active();
-                if self.active().paging.loaded {
-                    self.show_first_unread();
-                }
-            }
-            return;
         }
 
         let jump = self
@@ -191,31 +177,22 @@ impl App {
 
     /// Returns the index of the conversation that is waiting for the request with this `serial`,
     /// and the page that it has requested.
-    pub(super) fn find_loading(&self, serial: u64) -> Option<(usize, PageSpec)> {
+    fn find_loading(&self, serial: u64) -> Option<(usize, PageSpec)> {
         let index = self.position(|c| c.paging.loading.is_some_and(|(_, own)| own == serial))?;
         let (page, _) = self.conversations[index].paging.loading?;
         Some((index, page))
     }
 
+    /// Merges a page into the conversation that is waiting for it, and positions its view.
     pub(super) fn handle_page(
         &mut self,
         request: &PageRequest,
         messages: Vec<Message>,
         bounds: PageBounds,
     ) {
-        if let Some((index, page)) = self.find_loading(request.serial) {
-            self.apply_page(index, page, messages, bounds);
-        }
-    }
-
-    /// Merges the `messages` of `page` into the conversation at `index`, and positions its view.
-    pub(super) fn apply_page(
-        &mut self,
-        index: usize,
-        page: PageSpec,
-        messages: Vec<Message>,
-        bounds: PageBounds,
-    ) {
+        let Some((index, page)) = self.find_loading(request.serial) else {
+            return;
+        };
         let prepare = |message: Message| {
             let timestamp = parse_timestamp(&message.at);
             (timestamp, self.prepare_message(index, message))

@@ -176,12 +176,7 @@ impl App {
         let index = if is_direct_channel(&channel) {
             self.open_stored_direct(&channel, None)
         } else {
-            // A wildcard conversation cannot load an earlier message.
-            self.find_channel(&channel).filter(|index| {
-                let c = &self.conversations[*index];
-                c.wildcard().is_none()
-                    || (c.paging.loaded && c.scrollback.find_message(id).is_some())
-            })
+            self.find_channel(&channel)
         };
         self.jump = Some(Jump {
             channel: channel.clone(),

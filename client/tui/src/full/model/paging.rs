@@ -40,8 +40,6 @@ pub(crate) struct Paging {
     pub loaded: bool,
     /// The page that is being loaded, and the serial number of its request.
     pub loading: Option<(PageSpec, u64)>,
-    /// For a pattern that was unloaded or is being replayed, the id after which it needs messages.
-    pub replay_from: Option<MessageId>,
     /// The live messages received while a [`PageSpec::After`] is being loaded. If that page turns
     /// out to be the last, they follow it.
     held: Option<Scrollback>,

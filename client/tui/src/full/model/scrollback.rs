@@ -212,13 +212,8 @@ impl Scrollback {
         if self.older.is_some() || first.is_some_and(|e| e.plain_text().ends_with(EXPIRED_LABEL)) {
             return;
         }
-        self.push_front_gap(now, EXPIRED_LABEL);
-    }
-
-    /// Adds a marker for missing messages above all entries. `now` dates it if there is no entry.
-    pub(crate) fn push_front_gap(&mut self, now: i64, text: &str) {
         let timestamp = self.entries.front().map_or(now, |entry| entry.timestamp);
-        let entry = self.new_entry(timestamp, EntryKind::Gap(text.into()));
+        let entry = self.new_entry(timestamp, EntryKind::Gap(EXPIRED_LABEL.into()));
         self.entries.push_front(entry);
     }
 
@@ -265,13 +260,8 @@ impl Scrollback {
 
     /// Removes the messages that can be fetched again, and the markers between them.
     pub(crate) fn drop_stored(&mut self) {
-        self.drop_messages(|_| true);
-    }
-
-    /// Like [`Self::drop_stored`], but removes only the messages whose id `is_dropped` accepts.
-    pub(crate) fn drop_messages(&mut self, is_dropped: impl Fn(MessageId) -> bool) {
         self.entries.retain(|entry| match &entry.kind {
-            EntryKind::Message(message) => !message.id.is_some_and(&is_dropped),
+            EntryKind::Message(message) => message.id.is_none(),
             EntryKind::Gap(_) => false,
             _ => true,
         });

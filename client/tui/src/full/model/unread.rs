@@ -4,7 +4,7 @@
 //! id, and subtracts the messages that the user reads.
 
 use super::conversation::Conversation;
-use super::entry::{ChatMessage, Entry, id_after, id_before};
+use super::entry::{ChatMessage, id_after, id_before};
 use hubbub_client::MessageId;
 use hubbub_client::conversation::ConversationInfo;
 use std::collections::VecDeque;
@@ -27,8 +27,6 @@ pub(crate) struct ReadState {
     /// The id of each recent unread live message, and whether it is a mention. A direct message
     /// that the hub does not store has no id.
     live: VecDeque<(Option<MessageId>, bool)>,
-    /// For a pattern, the number of unread messages that a marker reports as not shown.
-    pub omitted: u64,
 }
 
 impl Conversation {
@@ -94,7 +92,6 @@ impl Conversation {
         }
         self.read.marker = self.read.marker.max(self.read.newest);
         self.read.live.clear();
-        self.read.omitted = 0;
         self.unread = 0;
         self.mentions = 0;
         self.undrawn = 0;
@@ -124,19 +121,8 @@ impl Conversation {
         }
     }
 
-    /// Returns the number of unread messages that are not in the scrollback.
-    pub(crate) fn unloaded_unread(&self) -> u64 {
-        let messages = self.scrollback.iter().filter_map(Entry::message);
-        let loaded = messages.filter(|message| message.unread).count();
-        self.unread.saturating_sub(loaded as u64)
-    }
-
-    /// Returns `true` if the scrollback has the messages that directly follow the read marker. For
-    /// a pattern, it must have all unread messages except those reported as not shown.
+    /// Returns `true` if the scrollback has the messages that directly follow the read marker.
     pub(crate) fn has_first_unread(&self) -> bool {
-        if self.wildcard().is_some() {
-            return self.unread == 0 || self.unloaded_unread() <= self.read.omitted;
-        }
         let Some(marker) = self.read.marker else {
             return true;
         };

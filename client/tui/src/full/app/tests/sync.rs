@@ -55,7 +55,7 @@ fn ops(read: u64, last: u64, revision: u64) -> Value {
     }])
 }
 
-fn page_request(app: &mut App) -> PageRequest {
+pub(super) fn page_request(app: &mut App) -> PageRequest {
     let request = take_queries(app).into_iter().find_map(|query| match query {
         HubQuery::History(request) => Some(request),
         _ => None,
