@@ -73,7 +73,7 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     },
     Migration {
         common: include_str!("../schema/115.sql"),
-        sqlite: "",
+        sqlite: include_str!("../schema/115.sqlite.sql"),
         postgres: include_str!("../schema/115.postgres.sql"),
     },
 ];

@@ -56,6 +56,7 @@ mod sqlite {
     on_backend!(Sqlite: #[ignore = "slow system test"] recorder_works);
     on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
     on_backend!(Sqlite: devices_keep_their_retention, changes_of_behavior_are_announced);
+    on_backend!(Sqlite: old_changes_of_alerts_get_their_header);
 }
 
 mod postgres {
@@ -66,6 +67,7 @@ mod postgres {
         #[ignore = "system test"] tokens_that_a_ban_had_disabled_stay_dead,
         #[ignore = "system test"] devices_keep_their_retention,
         #[ignore = "system test"] changes_of_behavior_are_announced,
+        #[ignore = "system test"] old_changes_of_alerts_get_their_header,
         #[ignore = "system test"] rotations_note_the_upgrade
     );
 }
@@ -144,6 +146,49 @@ fn devices_keep_their_retention(backend: Backend) {
     World::run_on_dump(backend, &path, |world| {
         let select = "SELECT name FROM channel WHERE monitored = 1 AND is_durable ORDER BY name";
         assert_eq!(world.sql(select), ["backups", "home.cellar"]);
+    });
+}
+
+/// Up to 0.4.0, only the start of a text or a title said who had acknowledged or resolved an alert.
+fn old_changes_of_alerts_get_their_header(backend: Backend) {
+    let path = fixtures_dir().join("0.4.0").join(file_name(backend));
+    let table = match backend {
+        Backend::Postgres => "hubbub.message",
+        _ => "message",
+    };
+    let headers = r#"{"alert":"resolved","title":"Resolved by \"Zoë\": rain"}"#;
+    let dump = std::fs::read_to_string(path).unwrap()
+        + &format!(
+            "UPDATE {table} SET headers = '{headers}', payload = 'dry' WHERE payload LIKE '%: rain';
+             UPDATE {table} SET payload = 'calm' WHERE payload LIKE '%: wind';\n"
+        );
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, dump).unwrap();
+    World::run_on_dump(backend, file.path(), |world| {
+        for (text, change) in [
+            (
+                "Acknowledged by ann: slow responses",
+                Some("Acknowledged by ann"),
+            ),
+            ("Resolved by ann: no responses", Some("Resolved by ann")),
+            ("dry", Some("Resolved by \"Zoë\"")),
+            ("calm", None),
+        ] {
+            let rows = world.sql(&format!(
+                "SELECT headers FROM message WHERE payload = '{text}'"
+            ));
+            let headers: serde_json::Value = serde_json::from_str(&rows[0]).unwrap();
+            assert_eq!(headers["alert-change"].as_str(), change, "{text}");
+        }
+
+        // Retention relies on each channel's total.
+        let wrong_totals = world.sql(
+            "SELECT name FROM channel WHERE bytes <> (
+                SELECT sum(octet_length(payload) + octet_length(sender) + coalesce(octet_length(headers), 0))
+                FROM message WHERE channel = channel.id
+            ) AND id IN (SELECT channel FROM message WHERE payload LIKE 'Acknowledged by ann%')",
+        );
+        assert_eq!(wrong_totals, [""; 0]);
     });
 }
 

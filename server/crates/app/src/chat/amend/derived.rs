@@ -252,17 +252,15 @@ impl AlertContent {
             }
             return Some(DerivedChange::Delete);
         }
-        let change = headers.get(alert::CHANGE).unwrap_or(match state {
-            // The prefixes in messages of 0.4.0, which lack the header.
-            AlertState::Acked => "Acknowledged by ".into(),
-            _ => "Resolved by ".into(),
-        });
-        if text.starts_with(&*change) && text.ends_with(&format!(": {}", self.text)) {
+        let change = headers.get(alert::CHANGE);
+        let change = change.as_deref();
+        let is_hubs_text = change.is_some_and(|change| text.starts_with(change));
+        if is_hubs_text && text.ends_with(&format!(": {}", self.text)) {
             return Some(DerivedChange::Delete);
         }
         // The hub may have shortened the title, taken it from the text, or put the state before it.
         let title = headers.get("title").filter(|title| !title.is_empty())?;
-        let after_state = title.strip_prefix(&*change);
+        let after_state = change.and_then(|change| title.strip_prefix(change));
         let headline = after_state.and_then(|rest| rest.split_once(": "));
         let is_inherited = self.title.starts_with(&*title)
             || headline.is_some_and(|(_, line)| {
