@@ -189,7 +189,11 @@ fn measure(options: &Options) -> Result<()> {
                 (hub.stat("requests_open") == 0).then_some(())
             });
         }
-        println!("{}: hubbub {}", benchmark.name, benchmark.command.join(" "));
+        println!(
+            "{}: hubbub legacy {}",
+            benchmark.name,
+            benchmark.command.join(" ")
+        );
         for metric in benchmark.metrics {
             metric.print(&rounds)?;
         }
@@ -215,6 +219,7 @@ impl Benchmark {
         };
         let mut command = hubbub_command();
         command
+            .arg("legacy")
             .args(self.command)
             .args(["--json", "--at", &addr.to_string()]);
         let output = command.output().context("failed to run hubbub")?;
@@ -222,7 +227,7 @@ impl Benchmark {
         let last = stdout.lines().last().unwrap_or_default();
         serde_json::from_str(last).with_context(|| {
             format!(
-                "hubbub {}: {}",
+                "hubbub legacy {}: {}",
                 self.command.join(" "),
                 String::from_utf8_lossy(&output.stderr)
             )

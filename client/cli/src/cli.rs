@@ -59,10 +59,7 @@ fn long_help() -> String {
 
 /// The subcommands, in the order in which `--help` lists them.
 #[derive(Debug, Subcommand)]
-#[command(
-    mut_subcommands(hide_legacy_aliases),
-    mut_subcommands(add_verb_synonyms)
-)]
+#[command(mut_subcommands(add_verb_synonyms))]
 pub(crate) enum CliCommand {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
@@ -324,9 +321,6 @@ Examples:
   hubbub legacy persistent ping"
     )]
     Legacy(LegacyCommand),
-    /// Hidden top-level aliases of the `legacy` subcommands, for backward compatibility.
-    #[command(flatten)]
-    LegacyAlias(LegacyCommand),
 }
 
 /// Subcommands of the hidden `list` command. `list clients` is an alias of `clients`, and so on, to
@@ -475,12 +469,6 @@ fn help_template(root: &clap::Command) -> String {
     )
 }
 
-/// Hides the subcommands of [`CliCommand::LegacyAlias`].
-fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
-    let is_hidden = command.is_hide_set() || LegacyCommand::has_subcommand(command.get_name());
-    command.hide(is_hidden)
-}
-
 /// Lets each action of `noun` also be named by the verbs that other nouns or programs use for it,
 /// unless `noun` has an action of that name.
 fn add_verb_synonyms(noun: clap::Command) -> clap::Command {
@@ -510,7 +498,7 @@ pub(crate) async fn run() -> Result<Exit, Failure> {
     let mut globals = match cli.command {
         // These work offline, or find the server themselves.
         Some(CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Login(_))
-        | Some(CliCommand::Legacy(_) | CliCommand::LegacyAlias(_)) => cli.globals.clone(),
+        | Some(CliCommand::Legacy(_)) => cli.globals.clone(),
         _ => login::with_server(&cli.globals, &cli.globals.server),
     };
 
@@ -630,7 +618,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Drain(args) => drain::run(globals, args).await,
         CliCommand::Completions(args) => docs::completions(definition(), args),
         CliCommand::Man(args) => docs::man(definition(), args),
-        CliCommand::Legacy(command) | CliCommand::LegacyAlias(command) => {
+        CliCommand::Legacy(command) => {
             return hubbub_legacy_client::run(globals, command).await;
         }
     }?;
@@ -901,18 +889,21 @@ mod tests {
             }
         };
         assert_eq!(
-            usage_error(&["hubbub", "fleet"]),
+            usage_error(&["hubbub", "legacy", "fleet"]),
             "missing command, one of: client, demo, report, runs; see --help"
         );
-        let blob = usage_error(&["hubbub", "blob", "--at", "127.0.0.1:9500"]);
+        let blob = usage_error(&["hubbub", "legacy", "blob", "--at", "127.0.0.1:9500"]);
         assert!(
             blob.starts_with("missing command, one of: factor, palindrome, fib"),
             "{blob}"
         );
         assert!(!blob.contains("in-session"), "{blob}");
-        for args in [["hubbub", "bench"], ["hubbub", "persistent"]] {
+        for args in [
+            &["hubbub", "bench"][..],
+            &["hubbub", "legacy", "persistent"],
+        ] {
             assert!(
-                usage_error(&args).starts_with("missing command, one of: "),
+                usage_error(args).starts_with("missing command, one of: "),
                 "{args:?}"
             );
         }
@@ -922,23 +913,30 @@ mod tests {
                 "must be a positive integer, such as 4",
             ),
             (
-                &["hubbub", "persistent", "ping", "-c", "0"],
+                &["hubbub", "legacy", "persistent", "ping", "-c", "0"],
                 "must be a positive integer, such as 4",
             ),
             (
-                &["hubbub", "blob", "busy", "--clients", "x"],
+                &["hubbub", "legacy", "blob", "busy", "--clients", "x"],
                 "must be an integer, such as 10",
             ),
             (
-                &["hubbub", "fleet", "client", "--chunk-size", "10MB"],
+                &[
+                    "hubbub",
+                    "legacy",
+                    "fleet",
+                    "client",
+                    "--chunk-size",
+                    "10MB",
+                ],
                 "must be a size in MB, such as 10",
             ),
             (
-                &["hubbub", "fleet", "client", "--runtime", "inf"],
+                &["hubbub", "legacy", "fleet", "client", "--runtime", "inf"],
                 "try 500ms, 5s or 2m",
             ),
             (
-                &["hubbub", "fleet", "client", "--runtime", "abc"],
+                &["hubbub", "legacy", "fleet", "client", "--runtime", "abc"],
                 "try 500ms, 5s or 2m",
             ),
             (&["hubbub", "-t", ".2s", "ping"], "try 500ms, 5s or 2m"),

@@ -1,7 +1,4 @@
 //! `hubbub legacy`: clients for the legacy protocols.
-//!
-//! For compatibility with old scripts, the subcommands are also available at the top level, as in
-//! `hubbub blob`.
 
 mod blob;
 mod connection;

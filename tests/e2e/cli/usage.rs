@@ -154,13 +154,13 @@ fn usage_error_exits_2_without_connecting() {
         &["ping", "--count", "0"],
         &["reverse"],
         &["clients", "bob", "open"],
-        &["blob"],
-        &["blob", "factor", "seven"],
-        &["blob", "palindrome"],
-        &["blob", "busy", "--clients", "0"],
-        &["blob", "start", "--hubbubd", "/nonexistent"],
-        &["points", "--at-once", "5"],
-        &["points", "--clients", "0"],
+        &["legacy", "blob"],
+        &["legacy", "blob", "factor", "seven"],
+        &["legacy", "blob", "palindrome"],
+        &["legacy", "blob", "busy", "--clients", "0"],
+        &["legacy", "blob", "start", "--hubbubd", "/nonexistent"],
+        &["legacy", "points", "--at-once", "5"],
+        &["legacy", "points", "--clients", "0"],
     ] {
         let finished = run(args);
         assert!(

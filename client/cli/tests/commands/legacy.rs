@@ -412,7 +412,14 @@ fn low_descriptor_limit_is_reported_upfront() {
 fn legacy_subcommand_prefix_is_optional() {
     let mut command = isolated_command(env!("CARGO_BIN_EXE_hubbub"));
     let output = command
-        .args(["blob", "factor", "75", "--at", &blob_server().to_string()])
+        .args([
+            "legacy",
+            "blob",
+            "factor",
+            "75",
+            "--at",
+            &blob_server().to_string(),
+        ])
         .output()
         .unwrap();
     assert_eq!(

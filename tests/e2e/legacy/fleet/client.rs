@@ -1,4 +1,4 @@
-//! `hubbub fleet` (short for `hubbub legacy fleet`): the disk benchmark client and the report
+//! `hubbub legacy fleet`: the disk benchmark client and the report
 //! commands.
 //!
 //! The client registers with a coordinator, which is either the hub or a fake. It then starts a
@@ -74,6 +74,7 @@ impl ScratchDir {
 fn client_command(addr: impl ToString, scratch: &Path, seconds: u32) -> Command {
     let mut command = hubbub_command();
     command.args([
+        "legacy",
         "fleet",
         "client",
         "--at",
@@ -165,13 +166,13 @@ fn client_writes_files_and_passes() {
     );
     scratch.wait_until_empty();
 
-    let text = hubbub(&hub, ["fleet", "report"]);
+    let text = hubbub(&hub, ["legacy", "fleet", "report"]);
     assert_eq!(text.ok(), report.to_text());
-    let json = hubbub(&hub, ["fleet", "report", &report.run, "--json"])
+    let json = hubbub(&hub, ["legacy", "fleet", "report", &report.run, "--json"])
         .json()
         .remove(0);
     assert_eq!(serde_json::from_value::<FleetReport>(json).unwrap(), report);
-    let runs = hubbub(&hub, ["fleet", "runs"]);
+    let runs = hubbub(&hub, ["legacy", "fleet", "runs"]);
     assert!(
         runs.ok()
             .lines()
@@ -179,9 +180,14 @@ fn client_writes_files_and_passes() {
             .is_some_and(|line| line.starts_with(&report.run)),
         "{runs:?}"
     );
-    assert_eq!(hubbub(&hub, ["fleet", "runs", "--json"]).json().len(), 1);
+    assert_eq!(
+        hubbub(&hub, ["legacy", "fleet", "runs", "--json"])
+            .json()
+            .len(),
+        1
+    );
     assert!(
-        hubbub(&hub, ["fleet", "report", "nope"])
+        hubbub(&hub, ["legacy", "fleet", "report", "nope"])
             .failed(EXIT_REJECTED)
             .contains("no report for run nope")
     );
@@ -191,11 +197,11 @@ fn client_writes_files_and_passes() {
 fn report_fails_without_finished_run() {
     let hub = with_legacy("fleet");
     assert!(
-        hubbub(&hub, ["fleet", "report"])
+        hubbub(&hub, ["legacy", "fleet", "report"])
             .failed(EXIT_REJECTED)
             .contains("this hub has no reports of finished fleet runs")
     );
-    assert_eq!(hubbub(&hub, ["fleet", "runs"]).ok(), "");
+    assert_eq!(hubbub(&hub, ["legacy", "fleet", "runs"]).ok(), "");
 }
 
 /// A scripted stand-in for the original coordinator.
@@ -282,7 +288,7 @@ fn invalid_options_are_rejected_before_connecting() {
     let assert_rejected = |extra_args: &[&str], message: &str| {
         let mut command = hubbub_command();
         command
-            .args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"])
+            .args(["legacy", "fleet", "client", "--at", "127.0.0.1:1", "--dir"])
             .arg(scratch.path())
             .args(extra_args);
         let finished = Program::start(command).finish();
@@ -304,7 +310,7 @@ fn invalid_options_are_rejected_before_connecting() {
     );
     let mut command = hubbub_command();
     command
-        .args(["fleet", "client", "--at", "127.0.0.1:1", "--dir"])
+        .args(["legacy", "fleet", "client", "--at", "127.0.0.1:1", "--dir"])
         .arg(&absent);
     assert!(
         Program::start(command)
@@ -335,7 +341,7 @@ fn at_option_applies_only_to_client_subcommand() {
     let addr = closed_port.addr().to_string();
     let run = |args: &[&str]| {
         let mut command = hubbub_command();
-        command.args(["fleet", "--at", &addr]).args(args);
+        command.args(["legacy", "fleet", "--at", &addr]).args(args);
         Program::start(command).finish()
     };
     let dir = scratch.path().to_str().unwrap();
@@ -682,7 +688,7 @@ fn writer_rejects_non_empty_directory() {
     std::fs::write(scratch.path().join("precious"), "data").unwrap();
     let mut command = hubbub_command();
     command
-        .args(["fleet", "writer"])
+        .args(["legacy", "fleet", "writer"])
         .arg(scratch.path())
         .args(["10", "20", "1000000"]);
     let finished = Program::start(command).finish();

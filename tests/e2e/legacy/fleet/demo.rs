@@ -1,4 +1,4 @@
-//! `hubbub fleet demo` runs a disk benchmark with a coordinator and three clients. It must leave no
+//! `hubbub legacy fleet demo` runs a disk benchmark with a coordinator and three clients. It must leave no
 //! directory or process behind.
 
 use super::client::{ScratchDir, children_of};
@@ -22,7 +22,7 @@ fn demo(scratch: &ScratchDir, extra_args: &[&str]) -> Program {
 fn demo_with(hubbubd: &Path, scratch: &ScratchDir, extra_args: &[&str]) -> Program {
     let mut command = hubbub_command();
     command
-        .args(["fleet", "demo", "--dir"])
+        .args(["legacy", "fleet", "demo", "--dir"])
         .arg(scratch.path())
         .args(extra_args);
     command.arg("--hubbubd").arg(hubbubd);
@@ -76,6 +76,7 @@ fn demo_accepts_relative_directory() {
     for dir in [".", "demo"] {
         let mut command = hubbub_command();
         command.current_dir(scratch.path()).args([
+            "legacy",
             "fleet",
             "demo",
             "--runtime",
@@ -124,7 +125,14 @@ fn demo_reports_missing_server_binary() {
     let scratch = ScratchDir::new();
     let mut command = hubbub_command();
     command
-        .args(["fleet", "demo", "--hubbubd", "/nowhere/hubbubd", "--dir"])
+        .args([
+            "legacy",
+            "fleet",
+            "demo",
+            "--hubbubd",
+            "/nowhere/hubbubd",
+            "--dir",
+        ])
         .arg(scratch.path());
     assert!(
         Program::start(command)

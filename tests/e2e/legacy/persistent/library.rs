@@ -1,5 +1,5 @@
 //! Tests the two clients of the legacy protocol named `persistent` against a real hub: the client
-//! library's module and the `hubbub persistent` command.
+//! library's module and the `hubbub legacy persistent` command.
 
 use super::{Connection, FORMATS, Format};
 use crate::legacy::{EXIT_NO_CONNECTION, EXIT_REJECTED};
@@ -78,7 +78,8 @@ fn cli_works_in_both_formats() {
     let hub = Hub::start();
     let pid = hub.process().0;
     for extra_args in [&[][..], &["--pickle"]] {
-        let run = |args: &[&str]| hubbub(&hub, [&["persistent"], args, extra_args].concat());
+        let run =
+            |args: &[&str]| hubbub(&hub, [&["legacy", "persistent"], args, extra_args].concat());
         let pings = run(&["ping", "--count", "3", "--interval", "0"]);
         let pongs = pings
             .ok()
@@ -118,6 +119,7 @@ fn cli_works_in_both_formats() {
     let unreachable = hubbub(
         &hub,
         [
+            "legacy",
             "persistent",
             "ping",
             "--at",
@@ -134,7 +136,13 @@ fn normalize_command_formats_person_and_company_names() {
     let hub = Hub::start();
     let output = hubbub(
         &hub,
-        ["persistent", "normalize", "DR.  MÜLLER, Anna", "acme gmbh"],
+        [
+            "legacy",
+            "persistent",
+            "normalize",
+            "DR.  MÜLLER, Anna",
+            "acme gmbh",
+        ],
     );
     assert_eq!(output.ok(), "Anna Müller\nAcme GmbH\n");
 }
@@ -143,7 +151,10 @@ fn normalize_command_formats_person_and_company_names() {
 fn cli_shutdown_works_with_allow_shutdown() {
     for extra_args in [&[][..], &["--pickle"]] {
         let mut hub = Hub::with(["--allow-shutdown"]);
-        let output = hubbub(&hub, [&["persistent", "shutdown"], extra_args].concat());
+        let output = hubbub(
+            &hub,
+            [&["legacy", "persistent", "shutdown"], extra_args].concat(),
+        );
         assert!(
             output
                 .ok()
@@ -158,6 +169,10 @@ fn cli_shutdown_works_with_allow_shutdown() {
 fn cli_shutdown_works_for_operator() {
     let mut hub = Hub::start();
     let data_dir = hub.data_dir().to_str().unwrap().to_owned();
-    hubbub(&hub, ["persistent", "shutdown", "--data-dir", &data_dir]).ok();
+    hubbub(
+        &hub,
+        ["legacy", "persistent", "shutdown", "--data-dir", &data_dir],
+    )
+    .ok();
     assert!(hub.wait_exit().success());
 }
