@@ -5,7 +5,7 @@
 
 use crate::channel_args::Syntax;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Arg, ArgAction, Command};
+use clap::{Arg, ArgAction, Command, ValueHint};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_shared::encoding::lossy;
@@ -38,26 +38,32 @@ pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
 /// argument with `allow_hyphen_values`.
 ///
 /// # Errors
-/// Fails if a word before the text looks like an option, but is not one.
+/// Fails if a word before the text, or after a quoted one, looks like an option, but is not one.
 pub(crate) fn reorder(
     root: &Command,
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<Vec<OsString>, Failure> {
     let options = build_with(root, None);
-    let mut args = args.into_iter();
+    let mut args = Vec::from_iter(args).into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();
 
-    // The first word that is not an option names the subcommand.
+    // The words that are not options name the subcommand, such as `pub` or `set welcome`.
+    let mut parent = root;
     let mut subcommand = None;
     while let Some(arg) = args.next() {
         let word = classify(&options, &arg.to_string_lossy(), Position::First);
         reordered.push(arg.clone());
         match word {
             Word::Option { takes_next } => reordered.extend(args.by_ref().take(takes_next.into())),
-            _ => {
-                subcommand = root.find_subcommand(&arg);
-                break;
-            }
+            _ => match parent.find_subcommand(&arg) {
+                Some(noun) if noun.has_subcommands() && noun.get_arguments().count() == 0 => {
+                    parent = noun;
+                }
+                found => {
+                    subcommand = found;
+                    break;
+                }
+            },
         }
     }
     let has_text = |it: &&Command| it.get_positionals().any(Arg::is_allow_hyphen_values_set);
@@ -69,7 +75,7 @@ pub(crate) fn reorder(
 
     // The text is the last positional argument. Those before it are names, such as a channel.
     let name_count = command.get_positionals().count() - 1;
-    let mut positionals = Vec::new();
+    let mut positionals: Vec<OsString> = Vec::new();
     while let Some(arg) = args.next() {
         if arg == "--" {
             positionals.extend(args.by_ref());
@@ -77,10 +83,12 @@ pub(crate) fn reorder(
         }
 
         let word = arg.to_string_lossy();
-        let position = match positionals.len() {
-            0 => Position::First,
-            count if count <= name_count => Position::BeforeText,
-            _ => Position::InText,
+        let position = match positionals.get(name_count..) {
+            _ if positionals.is_empty() => Position::First,
+            None | Some([]) => Position::OutsideText,
+            Some([text]) if is_whole_text(text) => Position::OutsideText,
+            Some([_]) if is_final_option(command, &word, args.as_slice())? => Position::OutsideText,
+            Some(_) => Position::InText,
         };
         match classify(command, &word, position) {
             Word::Option { takes_next } => {
@@ -134,10 +142,56 @@ fn build_with(root: &Command, subcommand: Option<&Command>) -> Command {
 enum Position {
     /// Before all of them.
     First,
-    /// After a name, such as a channel, but before the text.
-    BeforeText,
-    /// After the first word of the text.
+    /// After a name, such as a channel, and either before the text or after its end.
+    OutsideText,
+    /// After the first word of a text that was not quoted.
     InText,
+}
+
+/// Returns `true` if `argument` was quoted, or stands for standard input.
+fn is_whole_text(argument: &OsStr) -> bool {
+    let text = argument.to_string_lossy();
+    text.is_empty() || text == "-" || text.contains(char::is_whitespace)
+}
+
+/// Decides whether `word` is a short option that follows a text of one word, whose quotes the shell
+/// has removed. It is if its value is valid, and no more text follows in `rest`. So `done -p 5` has
+/// a priority, but `mkdir -p x` is text.
+///
+/// # Errors
+/// Fails for an option that names a file, because `rm -f notes` must not upload one.
+fn is_final_option(command: &Command, word: &str, rest: &[OsString]) -> Result<bool, Failure> {
+    let mut letters = word.strip_prefix('-').unwrap_or_default().chars();
+    let Some(arg) = letters
+        .next()
+        .and_then(|letter| find_short_alias(command, letter))
+    else {
+        return Ok(false);
+    };
+    let (value, rest) = match (letters.as_str(), rest) {
+        ("", [value, rest @ ..]) => (value.as_os_str(), rest),
+        (attached, _) if attached.starts_with(char::is_alphabetic) => return Ok(false),
+        (attached, _) => (attached.trim_start_matches('=').as_ref(), rest),
+    };
+
+    let value_arg = Arg::new("value").value_parser(arg.get_value_parser().clone());
+    let parsed = Command::new("")
+        .arg(value_arg)
+        .try_get_matches_from(["".as_ref(), value]);
+    let has_more_text = rest
+        .first()
+        .is_some_and(|next| !next.to_string_lossy().starts_with('-'));
+    if value.is_empty() || parsed.is_err() || has_more_text {
+        return Ok(false);
+    }
+    if arg.get_value_hint() == ValueHint::AnyPath {
+        let long = arg.get_long().unwrap_or_default();
+        return Err(Failure::usage(format!(
+            "{word} is ambiguous here; for the option, write --{long}, and otherwise quote the \
+             whole text"
+        )));
+    }
+    Ok(true)
 }
 
 enum Word {
@@ -154,7 +208,7 @@ enum Word {
 ///
 /// - An option starts with one or two dashes and a letter.
 /// - A word that contains whitespace is text, unless the whitespace comes after an `=`.
-/// - In the text, `-x` is an option only if it is defined, and is neither an alias nor `-h`. So
+/// - In unquoted text, `-x` is an option only if it is defined, and is neither an alias nor `-h`. So
 ///   `mkdir -p` and `df -h` are text.
 /// - After a positional argument, a word such as `-new` is not the option `-n` with a value.
 fn classify(command: &Command, word: &str, position: Position) -> Word {
@@ -285,7 +339,10 @@ mod tests {
             .args([
                 Arg::new("count").long("count").short('c'),
                 flag("quiet", 'q'),
-                Arg::new("priority").long("priority").short_alias('p'),
+                Arg::new("priority")
+                    .long("priority")
+                    .short_alias('p')
+                    .value_parser(clap::value_parser!(u8)),
             ])
             .args([Arg::new("to"), text]);
         let root = Command::new("hubbub")
@@ -355,8 +412,26 @@ mod tests {
     }
 
     #[test]
-    fn unknown_option_before_the_text_is_refused() {
+    fn options_count_after_a_whole_text() {
+        for (input, expected) in [
+            ("bob|disk full|-p|5|-q", "-p|5|-q|--|bob|disk full"),
+            ("bob|-|-p|5", "-p|5|--|bob|-"),
+            ("bob|done|-p|5", "-p|5|--|bob|done"),
+            ("bob|done|-p5|-q", "-p5|-q|--|bob|done"),
+            ("bob|mkdir|-p|x", "--|bob|mkdir|-p|x"),
+            ("bob|ssh|-p|22|failed", "--|bob|ssh|-p|22|failed"),
+            ("bob|rm|-rf|failed", "--|bob|rm|-rf|failed"),
+            ("bob|ran|ssh|-p|22", "--|bob|ran|ssh|-p|22"),
+        ] {
+            let actual = reordered(&format!("hubbub|say|{input}"));
+            assert_eq!(actual, format!("hubbub|say|{expected}"));
+        }
+    }
+
+    #[test]
+    fn unknown_option_outside_the_text_is_refused() {
         for args in [
+            "bob|disk full|-x",
             "-x|bob|hi",
             "bob|-x|hi",
             "bob|-new|item",

@@ -215,6 +215,7 @@ fn options_of_other_clients_work_or_fail_with_advice() {
     let attachment = r#"{"name":"f.zip","url":"http://a/f.zip?b"}"#;
     for (arguments, text, header, value) in [
         ("-p 5 ops hi", "hi", "priority", json!("max")),
+        ("ops done -p 5", "done", "priority", json!("max")),
         ("ops -m -5 -T a,b", "-5", "tags", json!("a,b")),
         ("--tags a ops -5 degrees", "-5 degrees", "tags", json!("a")),
         (
@@ -243,6 +244,7 @@ fn options_of_other_clients_work_or_fail_with_advice() {
         ("-h localhost -t home/door -m open", "--server"),
         ("-q 1 home/door open", "QoS"),
         ("ops -x hi", "put -- before it"),
+        ("ops rm -f notes", "ambiguous"),
     ] {
         let finished = run(&hub, &format!("pub {arguments}"));
         assert!(finished.failed(EXIT_USAGE).contains(advice), "{finished:?}");
