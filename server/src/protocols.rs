@@ -46,7 +46,12 @@ impl Protocols {
 
         let mqtt = hubbub_mqtt::Mqtt::start(server).await?;
         let nats = hubbub_nats::Nats::start(server);
-        let smtp = hubbub_smtp::Smtp::new(server, web.host(), &web.other_hosts, files.clone());
+        let smtp = hubbub_smtp::Smtp::new(
+            server,
+            web.host().as_deref(),
+            &web.other_hosts,
+            files.clone(),
+        );
         let websocket_protocols = vec![
             ("mqtt", hubbub_mqtt::factory(&mqtt, true)),
             ("nats", hubbub_nats::factory(&nats, true)),

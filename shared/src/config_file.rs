@@ -1,37 +1,24 @@
 //! Reading and parsing of TOML configuration files, for the server and the terminal client.
 
+use crate::encoding::lossy;
 use std::fs::File;
-use std::io::{Error, ErrorKind, Read};
+use std::io::Error;
 use std::path::Path;
 use toml::de::DeTable;
 
-/// The maximum size of a configuration file, far above any realistic one.
-const MAX_FILE_BYTES: u64 = 1 << 20;
+/// The maximum size of a configuration file in MiB, far above any realistic one.
+const MAX_FILE_MIB: u64 = 1;
 
-/// Reads a configuration file.
+/// Reads a configuration file, in any encoding that [`lossy::read`] accepts.
 ///
-/// Fails if the file is unreadable, larger than 1 MiB or not UTF-8. The error message includes the
+/// Fails if the file is unreadable, binary or larger than 1 MiB. The error message includes the
 /// path.
 pub fn read(path: &Path) -> Result<String, Error> {
     let file = path.display();
     let add_path = |error: Error| Error::new(error.kind(), format!("cannot read {file}: {error}"));
-    let mut bytes = Vec::new();
     File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
-        .map_err(add_path)?;
-
-    let invalid_data = |message: String| Error::new(ErrorKind::InvalidData, message);
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(invalid_data(format!(
-            "{file} is too large: a configuration file is limited to 1 MiB"
-        )));
-    }
-
-    String::from_utf8(bytes).map_err(|error| {
-        let valid = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
-        let (line, column) = position(&valid, valid.len());
-        invalid_data(format!("{file}:{line}:{column}: invalid UTF-8"))
-    })
+        .and_then(|file| lossy::read(file, MAX_FILE_MIB))
+        .map_err(add_path)
 }
 
 /// Parses TOML. On failure, returns the byte offset of the error and a single-line message.
@@ -69,14 +56,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let read_error = |name: &str| read(&dir.path().join(name)).unwrap_err().to_string();
         assert!(read_error("absent.toml").contains("absent.toml: No such file"));
-        std::fs::write(dir.path().join("latin.toml"), b"# ok\nname = 'h\xf6rn'\n").unwrap();
-        assert!(read_error("latin.toml").ends_with("latin.toml:2:10: invalid UTF-8"));
-        std::fs::write(
-            dir.path().join("huge.toml"),
-            vec![b'#'; MAX_FILE_BYTES as usize + 1],
-        )
-        .unwrap();
-        assert!(read_error("huge.toml").contains("limited to 1 MiB"));
+        std::fs::write(dir.path().join("huge.toml"), vec![b'#'; 2 << 20]).unwrap();
+        assert!(read_error("huge.toml").ends_with("huge.toml: it is larger than 1 MiB"));
         assert!(read(dir.path()).is_err());
     }
 

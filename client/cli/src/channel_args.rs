@@ -7,7 +7,6 @@
 use crate::commands::messaging::connection::RetryingConnection;
 use clap::{Arg, ArgMatches, Command};
 use hubbub_client::reply::LookupReply;
-use hubbub_client::{Code, Error};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
@@ -16,6 +15,7 @@ use serde_json::json;
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::env;
+use url::Url;
 
 /// The channel names that replace URLs and MQTT topics, by the text that the user has typed.
 pub(crate) type Translations = HashMap<String, String>;
@@ -153,20 +153,25 @@ fn parse_url(url: &str) -> Result<(String, String), Failure> {
              https://hub.example.org/ops",
         )
     };
-    let (scheme, rest) = url.split_once("://").ok_or_else(invalid)?;
-    let (authority, path) = rest.split_once('/').ok_or_else(invalid)?;
+    let url = Url::parse(url).map_err(|_| invalid())?;
     // The web client puts a name with unusual characters in the fragment.
-    let path = path.trim_start_matches('#').trim_end_matches('/');
-    if !matches!(scheme, "http" | "https")
-        || authority.contains(['@', ',', '?', '#'])
-        || path.is_empty()
-        || path.contains(['/', '?', '#'])
+    let name = match (url.path(), url.fragment()) {
+        ("/", Some(fragment)) => fragment.trim_start_matches('#'),
+        (path, None) => path.strip_prefix('/').unwrap_or_default(),
+        _ => return Err(invalid()),
+    };
+    let name = name.trim_end_matches('/');
+    if !matches!(url.scheme(), "http" | "https")
+        || url.authority().contains(['@', ','])
+        || url.query().is_some()
+        || name.is_empty()
+        || name.contains(['/', '?', '#'])
     {
         return Err(invalid());
     }
 
-    let channel = token::decode(path).ok_or_else(invalid)?;
-    Ok((format!("{scheme}://{authority}"), channel.into_owned()))
+    let channel = token::decode(name).ok_or_else(invalid)?;
+    Ok((url.origin().ascii_serialization(), channel.into_owned()))
 }
 
 /// Makes `globals` connect to the hub at `url`.
@@ -194,20 +199,11 @@ fn select_hub(globals: &mut Globals, url: &str) -> Result<(), Failure> {
 /// Asks the hub which channel or pattern `topic` stands for.
 async fn look_up(connection: &mut RetryingConnection, topic: &str) -> Result<String, Failure> {
     let client = connection.client.clone();
-    let request = async {
-        match client.command("lookup", json!({ "name": topic })).await {
-            Ok(LookupReply { channel, warning }) => {
-                if let Some(warning) = warning {
-                    print_notice(&format!("warning: {warning}"));
-                }
-                Ok(channel)
-            }
-            // A hub of an earlier release takes every name literally.
-            Err(Error::Rejected(error)) if error.code == Code::BadCommand => Ok(topic.into()),
-            Err(error) => Err(error),
-        }
-    };
-    let channel = connection.drive(request).await?;
+    let request = client.command("lookup", json!({ "name": topic }));
+    let LookupReply { channel, warning } = connection.drive(request).await?;
+    if let Some(warning) = warning {
+        print_notice(&format!("warning: {warning}"));
+    }
 
     let first_level = topic.split('/').next().unwrap_or_default();
     let is_host = first_level.contains(['.', ':']) || first_level == "localhost";

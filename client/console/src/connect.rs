@@ -8,6 +8,7 @@ use crate::units::parse_timeout;
 use crate::{credentials, known_servers, link};
 use clap::Args;
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
+use hubbub_shared::config_file;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::{DEFAULT_CLIENT_ADDR, DEFAULT_CLIENT_PORT, host};
 use serde_json::json;
@@ -16,6 +17,7 @@ use std::io::ErrorKind;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use url::Url;
 
 /// How long a port may take to accept a connection before it counts as blocked by a firewall. This
 /// allows for one lost SYN, which Linux repeats after a second.
@@ -175,9 +177,9 @@ impl Globals {
             options = options.connect_timeout(timeout).command_timeout(timeout);
         }
         if let Some(certificate) = &self.cert {
-            let read = |path: &Path| {
-                std::fs::read(path)
-                    .map_err(|e| Failure::usage(format!("cannot read {}: {e}", path.display())))
+            let read = |path: &Path| match config_file::read(path) {
+                Ok(pem) => Ok(pem.into_bytes()),
+                Err(error) => Err(Failure::usage(error.to_string())),
             };
             let key = self.key.as_ref().unwrap_or(certificate);
             options = options.client_certificate(&read(certificate)?, &read(key)?)?;
@@ -452,20 +454,15 @@ fn with_default_ports(servers: &str) -> String {
         if addr.is_empty() {
             return String::new();
         }
-        for (scheme, port) in [
-            ("tls://", DEFAULT_CLIENT_PORT),
-            ("https://", 443),
-            ("http://", 80),
-        ] {
-            // A URL from a browser's address bar may have a channel as its path.
-            if let Some(authority) = addr
-                .strip_prefix(scheme)
-                .and_then(|rest| rest.split(['/', '?', '#']).next())
-            {
-                return format!("{scheme}{}", with_default_port(authority, port));
+        // A URL from a browser's address bar may have a channel as its path.
+        match Url::parse(addr) {
+            Ok(url) if url.has_host() && matches!(url.scheme(), "tls" | "https" | "http") => {
+                let host = url.host_str().unwrap_or_default();
+                let port = url.port_or_known_default().unwrap_or(DEFAULT_CLIENT_PORT);
+                format!("{}://{host}:{port}", url.scheme())
             }
+            _ => with_default_port(addr, DEFAULT_CLIENT_PORT),
         }
-        with_default_port(addr, DEFAULT_CLIENT_PORT)
     };
     servers
         .split(',')

@@ -59,7 +59,7 @@ pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
 
 /// Returns the default server set by `hubbub login SERVER`, if any.
 pub fn default_server() -> Option<String> {
-    let text = std::fs::read_to_string(config_dir()?.join(DEFAULT_SERVER_FILE)).ok()?;
+    let text = hubbub_shared::config_file::read(&config_dir()?.join(DEFAULT_SERVER_FILE)).ok()?;
     Some(text.trim().to_owned()).filter(|server| !server.is_empty())
 }
 

@@ -5,13 +5,11 @@
 
 use crate::exit::Failure;
 use async_channel::{Receiver, Sender};
-use hubbub_shared::encoding::lossy;
-use std::io::{BufRead, BufReader, Read};
+use hubbub_shared::encoding::lossy::{self, LineReader};
+use std::io::{self, ErrorKind, Read};
 
 /// The maximum line length. The hub accepts no larger payload in any encoding.
 const MAX_LINE_BYTES: usize = 1 << 20;
-/// The read buffer size in bytes, equal to the default pipe capacity on Linux.
-const READ_SIZE: usize = 64 << 10;
 /// The number of batches buffered between the reader thread and the consumer.
 const MAX_QUEUED_BATCHES: usize = 8;
 
@@ -22,80 +20,79 @@ pub type LineBatch = Result<Vec<String>, Failure>;
 /// when the receiver is dropped.
 pub fn stdin_lines() -> Receiver<LineBatch> {
     let (sender, receiver) = async_channel::bounded(MAX_QUEUED_BATCHES);
-    std::thread::spawn(move || read_lines(std::io::stdin().lock(), &sender));
+    std::thread::spawn(move || {
+        if let Err(failure) = send_lines(io::stdin(), &sender) {
+            let _ = sender.send_blocking(Err(failure));
+        }
+    });
     receiver
 }
 
-/// Reads all of standard input as text, which need not be UTF-8 (see [`lossy::decode`]). Fails on an
-/// I/O error, or if the input is binary.
-pub fn read_stdin() -> Result<String, Failure> {
-    let mut bytes = Vec::new();
-    let result = std::io::stdin().read_to_end(&mut bytes);
-    result.map_err(read_failure)?;
-    reject_binary(&bytes)?;
-    Ok(lossy::decode(&bytes).into_owned())
-}
-
-fn read_lines(input: impl Read, sender: &Sender<LineBatch>) {
-    let mut input = BufReader::with_capacity(READ_SIZE, input);
-    // Only the start is checked, so that one garbled line does not end the stream of a log file.
-    if let Err(failure) = input
-        .fill_buf()
-        .map_err(read_failure)
-        .and_then(reject_binary)
-    {
-        let _ = sender.send_blocking(Err(failure));
-        return;
-    }
-
+fn send_lines(
+    input: impl Read + Send + 'static,
+    sender: &Sender<LineBatch>,
+) -> Result<(), Failure> {
+    let mut lines = LineReader::new(input).map_err(read_failure)?;
     let mut batch = Vec::new();
-    for number in 1.. {
-        let line = match read_line(&mut input, number) {
-            Ok(line) if line.is_empty() => return,
-            Ok(line) => line,
-            Err(failure) => {
-                let _ = sender.send_blocking(Err(failure));
-                return;
+    for number in 1_u64.. {
+        match lines.next_line(MAX_LINE_BYTES) {
+            Ok(Some(line)) => batch.push(line),
+            Ok(None) => break,
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                return Err(Failure::usage(format!(
+                    "line {number} of standard input is longer than {MAX_LINE_BYTES} bytes"
+                )));
             }
-        };
-        let text = line.strip_suffix(b"\n").unwrap_or(&line);
-        let text = text.strip_suffix(b"\r").unwrap_or(text);
-        batch.push(lossy::decode(text).into_owned());
+            Err(error) => return Err(read_failure(error)),
+        }
 
         // Only a line that is not buffered yet can block or fail, so the batch is sent before it.
-        if !input.buffer().contains(&b'\n') {
-            let sent = sender.send_blocking(Ok(std::mem::take(&mut batch)));
-            if sent.is_err() || !line.ends_with(b"\n") {
-                return;
-            }
+        if !lines.has_line()
+            && sender
+                .send_blocking(Ok(std::mem::take(&mut batch)))
+                .is_err()
+        {
+            break;
         }
-    }
-}
-
-/// Reads the line with this number, including its terminator, which is missing only at EOF.
-fn read_line(input: impl BufRead, number: u64) -> Result<Vec<u8>, Failure> {
-    let mut line = Vec::new();
-    let mut input = input.take(MAX_LINE_BYTES as u64 + 1);
-    input.read_until(b'\n', &mut line).map_err(read_failure)?;
-    if line.len() > MAX_LINE_BYTES && !line.ends_with(b"\n") {
-        return Err(Failure::usage(format!(
-            "line {number} of standard input is longer than {MAX_LINE_BYTES} bytes"
-        )));
-    }
-    Ok(line)
-}
-
-fn reject_binary(bytes: &[u8]) -> Result<(), Failure> {
-    if lossy::is_binary(bytes) {
-        return Err(Failure::usage(
-            "standard input is not text; attach it with hubbub pub CHANNEL --file - or hubbub msg \
-             NAME --file -, or encode it with base64",
-        ));
     }
     Ok(())
 }
 
-fn read_failure(error: std::io::Error) -> Failure {
+/// The part of standard input that has been read, as the text of one message.
+#[derive(Debug, Default)]
+pub struct StdinText(Vec<u8>);
+
+impl StdinText {
+    /// Reads on until the end, and returns `true`, or until there are more than `max_bytes` in all.
+    pub fn read_up_to(&mut self, max_bytes: usize) -> Result<bool, Failure> {
+        let wanted = (max_bytes + 1).saturating_sub(self.0.len());
+        let mut input = io::stdin().take(wanted as u64);
+        input.read_to_end(&mut self.0).map_err(read_failure)?;
+        Ok(self.0.len() <= max_bytes)
+    }
+
+    /// Returns the text without its final line terminator. Fails if the input is binary.
+    pub fn decode(self) -> Result<String, Failure> {
+        if lossy::is_binary(&self.0) {
+            return Err(not_text());
+        }
+        let text = lossy::decode(&self.0);
+        let text = text.strip_suffix('\n').unwrap_or(&text);
+        Ok(text.strip_suffix('\r').unwrap_or(text).to_owned())
+    }
+}
+
+fn not_text() -> Failure {
+    Failure::usage(
+        "standard input is not text; attach it with hubbub pub CHANNEL --file - or hubbub msg \
+         NAME --file -, or encode it with base64",
+    )
+}
+
+fn read_failure(error: io::Error) -> Failure {
+    if error.kind() == ErrorKind::InvalidData {
+        return not_text();
+    }
     Failure::usage(format!("cannot read standard input: {error}"))
 }
 
@@ -103,44 +100,11 @@ fn read_failure(error: std::io::Error) -> Failure {
 mod tests {
     use super::*;
 
-    fn read(input: impl Read) -> (Vec<String>, Option<String>) {
-        let (sender, receiver) = async_channel::unbounded();
-        read_lines(input, &sender);
-        drop(sender);
-        let mut lines = Vec::new();
-        let mut error = None;
-        while let Ok(batch) = receiver.recv_blocking() {
-            match batch {
-                Ok(batch) => lines.extend(batch),
-                Err(failure) => error = Some(failure.message),
-            }
-        }
-        (lines, error)
-    }
-
-    #[test]
-    fn lines_end_at_lf_crlf_or_eof() {
-        assert_eq!(read("a\r\n\nb\r\rc".as_bytes()).0, ["a", "", "b\r\rc"]);
-        assert_eq!(read("".as_bytes()).0.len(), 0);
-        assert_eq!(read("a\n".as_bytes()).0, ["a"]);
-    }
-
-    #[test]
-    fn lines_are_reassembled_across_reads() {
-        let mut input: Box<dyn Read> = Box::new(std::io::empty());
-        for byte in "grüße\r\nzwei\n".as_bytes().chunks(1) {
-            input = Box::new(input.chain(byte));
-        }
-        assert_eq!(read(input), (vec!["grüße".into(), "zwei".into()], None));
-    }
-
     #[test]
     fn overlong_line_fails_after_earlier_lines_are_delivered() {
-        let (lines, error) =
-            read(format!("one\ntwo\n{}", "x".repeat(MAX_LINE_BYTES + 1)).as_bytes());
-        assert_eq!(lines, ["one", "two"]);
-        assert!(
-            error.is_some_and(|message| message.starts_with("line 3 of standard input is longer"))
-        );
+        let (sender, receiver) = async_channel::unbounded();
+        let result = send_lines(b"one\ntwo\n".chain(io::repeat(b'x')), &sender);
+        assert!(result.is_err_and(|failure| failure.message.starts_with("line 3 of standard")));
+        assert!(matches!(receiver.try_recv(), Ok(Ok(lines)) if lines == ["one", "two"]));
     }
 }

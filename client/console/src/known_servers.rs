@@ -7,6 +7,7 @@ use crate::connect::config_dir;
 use crate::exit::Failure;
 use crate::private_file::{create_private_dir, replace_synced};
 use hubbub_client::{Error, Fingerprint};
+use hubbub_shared::config_file;
 use hubbub_shared::encoding::escape::escape_text;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ fn path() -> Option<PathBuf> {
 
 fn read_lines() -> Vec<String> {
     let text = path()
-        .and_then(|path| std::fs::read_to_string(path).ok())
+        .and_then(|path| config_file::read(&path).ok())
         .unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }

@@ -1,6 +1,7 @@
 //! Links to a hub's web client.
 
 use std::net::IpAddr;
+use url::{Host, Url};
 
 /// The part of an invitation link between the hub's URL and the token.
 pub const INVITE_INFIX: &str = "/?invite#";
@@ -32,13 +33,15 @@ pub fn loopback_warning(url: &str) -> Option<&'static str> {
 
 /// Returns `true` if the host of `url` is the machine on which it is opened.
 pub(crate) fn is_loopback(url: &str) -> bool {
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    let host = match authority.strip_prefix('[') {
-        Some(ipv6) => ipv6.split(']').next(),
-        None => authority.split(':').next(),
+    let Ok(url) = Url::parse(url) else {
+        return false;
     };
     let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(is_local))
+    match url.host() {
+        Some(Host::Ipv4(ip)) => is_local(ip.into()),
+        Some(Host::Ipv6(ip)) => is_local(ip.into()),
+        name => name == Some(Host::Domain("localhost")),
+    }
 }
 
 #[cfg(test)]

@@ -5,15 +5,19 @@
 //! input.
 
 use crate::exit::{Exit, Failure};
+use hubbub_shared::encoding::lossy::{self, LineReader};
 use hubbub_shared::protocol::limits::MIN_PASSWORD_BYTES;
 use rustix::io::Errno;
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr,
 };
 use std::io::{self, IsTerminal, Stdin, Write};
+use std::sync::{Mutex, PoisonError};
 
 /// The byte that Ctrl-C produces (ETX).
 const INTERRUPT: u8 = 3;
+/// The maximum length of an answer from a file or a pipe, far above that of any secret or URL.
+const MAX_ANSWER_BYTES: usize = 64 << 10;
 
 /// Prompts for a value with echo enabled.
 pub fn read_text(label: &str) -> Result<String, Failure> {
@@ -54,23 +58,20 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
             label.to_lowercase()
         ))
     };
-
-    let mut line = Vec::new();
-    if stdin.is_terminal() {
-        let echo_guard = if is_secret {
-            Some(EchoGuard::new(&stdin).map_err(read_error)?)
-        } else {
-            None
-        };
-        eprint!("{label}: ");
-        let _ = io::stderr().flush();
-        read_terminal_line(&stdin, &mut line).map_err(read_error)?;
-        drop(echo_guard);
-    } else {
-        let mut text = String::new();
-        stdin.read_line(&mut text).map_err(read_error)?;
-        line = text.into_bytes();
+    if !stdin.is_terminal() {
+        return read_piped_line().map_err(read_error)?.ok_or_else(eof_error);
     }
+
+    let echo_guard = if is_secret {
+        Some(EchoGuard::new(&stdin).map_err(read_error)?)
+    } else {
+        None
+    };
+    eprint!("{label}: ");
+    let _ = io::stderr().flush();
+    let mut line = Vec::new();
+    read_terminal_line(&stdin, &mut line).map_err(read_error)?;
+    drop(echo_guard);
 
     if line.last() == Some(&INTERRUPT) {
         eprintln!();
@@ -79,8 +80,29 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     if line.is_empty() {
         return Err(eof_error());
     }
-    let line = String::from_utf8(line).map_err(|_| Failure::usage("input is not valid UTF-8"))?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    Ok(lossy::decode(&line)
+        .trim_end_matches(['\r', '\n'])
+        .to_owned())
+}
+
+/// Returns the next line of a file or a pipe on standard input, or `None` at its end.
+fn read_piped_line() -> io::Result<Option<String>> {
+    // All prompts share one reader, because it reads ahead and remembers the encoding.
+    static READER: Mutex<Option<LineReader>> = Mutex::new(None);
+    let mut reader = READER.lock().unwrap_or_else(PoisonError::into_inner);
+    let reader = match &mut *reader {
+        Some(reader) => reader,
+        empty => empty.insert(LineReader::new(io::stdin())?),
+    };
+
+    let line = reader.next_line(MAX_ANSWER_BYTES)?;
+    // Nobody could type such a password.
+    if line.as_ref().is_some_and(|line| line.contains('\0')) {
+        let message =
+            "it has NUL bytes, as UTF-16 without a byte order mark does; save it as UTF-8";
+        return Err(io::Error::other(message));
+    }
+    Ok(line)
 }
 
 /// Reads from a terminal in canonical mode until a newline, Ctrl-C or EOF.

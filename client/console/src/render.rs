@@ -298,7 +298,7 @@ pub fn servers(servers: &[ServerInfo]) -> Table<'_, ServerInfo> {
             format!("{}{}", server.name, if server.is_self { "*" } else { "" })
         })
         .left("STATE", |server| &server.state)
-        .left("VERSION", |server| or_dash(server.version.as_ref()))
+        .left("VERSION", |server| server.version.clone())
         .right("CLIENTS", |server| server.clients)
         .right("CHANNELS", |server| or_dash(server.channels))
         .right("LOAD", |server| format!("{:.0}%", server.load * 100.0))
@@ -432,7 +432,7 @@ mod tests {
         let row = |name: &str, state: &str, peer_addr: Option<&str>, load: f64| ServerInfo {
             id: String::new(),
             name: name.into(),
-            version: Some("0.5.0".into()),
+            version: "0.5.0".into(),
             pid: 7,
             client_addr: format!("{name}:7411"),
             peer_addr: peer_addr.map(str::to_owned),

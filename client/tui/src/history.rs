@@ -5,6 +5,7 @@ use crate::local_commands::{LocalCommand, LocalOp};
 use crate::upload::split_path;
 use hubbub_console::connect::state_dir;
 use hubbub_console::private_file::{create_private_dir, replace};
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::encoding::text::split_command;
 use hubbub_shared::protocol::command::{ArgKind, CommandSpec, Op};
 use std::fs::{File, OpenOptions};
@@ -130,7 +131,7 @@ fn read_lines(path: &Path) -> Vec<String> {
         file.seek(SeekFrom::Start(length.saturating_sub(MAX_BYTES)))?;
         file.read_to_end(&mut bytes)
     });
-    String::from_utf8_lossy(&bytes)
+    lossy::decode(&bytes)
         .lines()
         .filter(|line| !line.is_empty())
         .map(str::to_owned)

@@ -5,6 +5,7 @@ use hubbub_client::notification::TYPED;
 use hubbub_client::{Client, Headers};
 use hubbub_console::exit::Failure;
 use hubbub_console::units::format_bytes;
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
 use serde_json::json;
 use std::path::PathBuf;
@@ -66,10 +67,10 @@ impl LocalFile {
     /// Returns the first lines of a text file, or none for a binary file.
     pub(crate) fn preview(&self) -> Vec<String> {
         let start = &self.content[..self.content.len().min(PREVIEW_BYTES)];
-        if start.contains(&0) {
+        if lossy::is_binary(start) {
             return Vec::new();
         }
-        let text = String::from_utf8_lossy(start);
+        let text = lossy::decode(start);
         let lines = text.lines().take(PREVIEW_LINES);
         lines.map(str::to_owned).collect()
     }

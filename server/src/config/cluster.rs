@@ -4,8 +4,8 @@ use super::parsers::DEFAULT_PEER_PORT;
 use super::values::ParseResult;
 use super::{MaybeDefault, Resolver, is_external, options};
 use hubbub_cluster::config::{ClusterConfig, JoinAddr, MIN_SECRET_CHARS, Secret};
+use hubbub_shared::encoding::lossy;
 use std::fs::File;
-use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// The maximum number of secrets in a file. The limit is low because decryption tries the secrets
 /// one after another. Rotating a secret needs only three.
 const MAX_SECRETS: usize = 16;
-const MAX_SECRET_FILE_BYTES: u64 = 64 << 10;
+const MAX_SECRET_FILE_MIB: u64 = 1;
 
 impl Resolver {
     /// Returns the cluster's settings and the peer listen address.
@@ -98,16 +98,7 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
         ));
     }
 
-    let mut bytes = Vec::new();
-    file.take(MAX_SECRET_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)
-        .map_err(read_error)?;
-    if bytes.len() as u64 > MAX_SECRET_FILE_BYTES {
-        return Err(format!(
-            "{path_text} is too large for a secret file: the limit is 64KiB"
-        ));
-    }
-    let text = String::from_utf8(bytes).map_err(|_| format!("{path_text} is not UTF-8"))?;
+    let text = lossy::read(file, MAX_SECRET_FILE_MIB).map_err(read_error)?;
 
     let mut secrets = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -246,11 +237,12 @@ mod tests {
                 .unwrap_err()
                 .contains("contains no secret")
         );
-        assert!(read(b"\xff", 0o600).unwrap_err().contains("UTF-8"));
+        let marked = read("\u{feff}0123456789abcdef\r\n".as_bytes(), 0o600).unwrap();
+        assert_eq!(marked[0].expose(), "0123456789abcdef");
         assert!(
-            read(&[b'#'; 65 << 10], 0o600)
+            read(&vec![b'#'; 2 << 20], 0o600)
                 .unwrap_err()
-                .contains("the limit is 64KiB")
+                .contains("larger than 1 MiB")
         );
         assert!(
             read("0123456789abcdef\n".repeat(17).as_bytes(), 0o600)

@@ -9,6 +9,7 @@ use hubbub_shared::legacy::{LEGACY_PROTOCOLS, LegacyProtocol};
 use hubbub_shared::names::quote;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use url::Url;
 
 /// The default port for connections between servers.
 pub const DEFAULT_PEER_PORT: u16 = 7412;
@@ -59,13 +60,13 @@ pub(super) fn parse_directory(text: &str) -> ParseResult<String> {
 /// Parses a URL that has no path. ntfy clients do not accept a base URL with a path.
 pub(super) fn parse_origin(text: &str) -> ParseResult<String> {
     let bare = text.trim().trim_end_matches('/');
-    let host = bare
-        .strip_prefix("https://")
-        .or_else(|| bare.strip_prefix("http://"));
-    match host {
-        Some(host) if !host.is_empty() && !host.contains(['/', '?', '#', '@']) => {
-            Ok(bare.to_owned())
-        }
+    let is_origin = |url: &Url| {
+        let origin = format!("{}/", url.origin().ascii_serialization());
+        matches!(url.scheme(), "http" | "https") && url.as_str() == origin
+    };
+    match Url::parse(bare) {
+        // The parser also accepts a URL without its slashes, which other programs do not.
+        Ok(url) if is_origin(&url) && bare.contains("://") => Ok(bare.to_owned()),
         _ => Err(format!(
             "{}: expected a URL with a scheme and no path, such as https://hub.example.org",
             quote(text)

@@ -2,11 +2,15 @@
 //!
 //! Headers are untrusted input, so invalid values are ignored.
 
+use crate::encoding::lossy;
 use crate::message::headers::Headers;
+use mediatype::{MediaType, media_type};
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use url::Url;
 
 /// The names of priorities 1 to 5.
 pub const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "max"];
@@ -209,24 +213,26 @@ fn parse_tags(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns `true` if `text` is an absolute URL: it starts with a scheme such as `https:` and
-/// contains no whitespace or control characters.
+/// Returns `true` if `text` is an absolute URL without whitespace or control characters.
 pub fn is_url(text: &str) -> bool {
-    let is_scheme = |scheme: &str| {
-        scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-            && scheme
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
-    };
-    text.split_once(':')
-        .is_some_and(|(scheme, rest)| is_scheme(scheme) && !rest.is_empty())
-        && !text.contains(|c: char| c.is_whitespace() || c.is_control())
+    // The parser would remove or escape those.
+    let has_blank = text.contains(|c: char| c.is_whitespace() || c.is_control());
+    !has_blank && !text.ends_with(':') && Url::parse(text).is_ok()
+}
+
+/// Returns the decoded last segment of a URL's path, or else `attachment`.
+pub fn file_name(url: &str) -> String {
+    let url = Url::parse(url).ok();
+    let segments = url.as_ref().and_then(Url::path_segments);
+    let last = segments.and_then(|mut segments| segments.rfind(|segment| !segment.is_empty()));
+    let name = Cow::from(percent_decode_str(last.unwrap_or("attachment")));
+    lossy::decode(&name).into_owned()
 }
 
 /// Returns `true` if a `Content-Type` value is `text/markdown`, ignoring case and parameters.
 pub fn is_markdown(content_type: &str) -> bool {
-    let media_type = content_type.split(';').next().unwrap_or_default();
-    media_type.trim().eq_ignore_ascii_case("text/markdown")
+    MediaType::parse(content_type.trim())
+        .is_ok_and(|parsed| parsed.essence() == media_type!(TEXT / MARKDOWN))
 }
 
 /// Validates a list of actions and re-serializes it without unknown fields. Returns `None` if any

@@ -425,9 +425,8 @@ pub struct ServerInfo {
     pub id: String,
     /// The server's name.
     pub name: String,
-    /// The server's release, such as `0.5.0`. Absent in the replies of 0.4.0 and earlier.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<String>,
+    /// The server's release, such as `0.5.0`.
+    pub version: String,
     /// The server's process id.
     pub pid: u32,
     /// The address of the client port.

@@ -253,3 +253,15 @@ fn only_admins_supply_secrets() {
         .ok();
     operator.call(&format!("token delete {SECRET}")).ok();
 }
+
+#[test]
+fn long_utf16_body_keeps_its_end() {
+    let hub = Hub::start();
+    let path = add_monitor(&hub, &add_ann(&hub), "ops");
+    let log = format!("\u{feff}{}Büro", "copied\r\n".repeat(20_000));
+    let body = Vec::from_iter(log.encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(hub.http(&format!("POST {path}"), &[], body).body, "OK");
+    let message = last_message(&hub, "ops");
+    let text = message["data"].as_str().unwrap();
+    assert!(text.starts_with('…') && text.ends_with("copied\r\nBüro"));
+}

@@ -1,15 +1,15 @@
-//! Notifications with invalid UTF-8 are still delivered, and backslashes are preserved.
+//! Text arrives intact in the encodings that people use, and oversized input is refused early.
 
-use hubbub_tests::exit::EXIT_USAGE;
+use hubbub_tests::exit::{EXIT_REJECTED, EXIT_USAGE};
+use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// Text with a Latin-1 character, a valid UTF-8 character, and a byte that is printable in neither
-/// encoding.
-const RAW: &[u8] = b"backup of M\xfcller \xe2\x9c\x97 \x81";
-const DECODED: &str = "backup of Müller ✗ \u{fffd}";
+/// Text with two characters in Windows-1252, and one in UTF-8.
+const RAW: &[u8] = b"backup of M\xfcller \xe2\x9c\x97 \x80";
+const DECODED: &str = "backup of Müller ✗ €";
 
 /// Replaces each `@` with [`RAW`].
 fn substitute_raw(template: &str) -> Vec<u8> {
@@ -105,15 +105,108 @@ fn http_decodes_invalid_text_and_attaches_binary_data() {
         assert_eq!(ann.event().get("data"), DECODED, "{request_line}");
     }
 
-    for body in [
-        substitute_raw("@\0"),
-        substitute_raw("%PDF-1.7 @"),
-        vec![0xfe; 16],
-    ] {
+    for body in [substitute_raw("@\0"), substitute_raw("%PDF-1.7 @")] {
         assert_eq!(
             hub.http("POST /ops", &[], &body).ok()["attachment"]["size"],
             body.len()
         );
+    }
+}
+
+/// Returns `text` as Windows saves it: with CRLF, and with a byte order mark in UTF-8 and UTF-16.
+fn saved_on_windows(text: &str) -> [Vec<u8>; 3] {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    [
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        text.into(),
+    ]
+}
+
+#[test]
+fn http_bodies_may_be_saved_on_windows() {
+    let hub = Hub::start();
+    let mut ann = hub.client(Encoding::Json);
+    ann.call("subscribe ops").ok();
+    for (path, body) in [
+        ("/ops", "Büro\n"),
+        ("/", "{\"topic\":\"ops\",\n\"message\":\"Büro\"}\n"),
+        ("/ops?template=grafana", "{\"message\":\"Büro\"}\n"),
+        ("/v1/publish", "{\"channel\":\"ops\",\"data\":\"Büro\"}\n"),
+        ("/v1/gotify/ops/message", "{\"message\":\"Büro\"}\n"),
+        ("/v1/gotify/ops/message", "message=Büro"),
+    ] {
+        for bytes in saved_on_windows(body) {
+            hub.http(&format!("POST {path}"), &[], bytes).ok();
+            assert_eq!(ann.event().get("data"), "Büro", "{path}");
+        }
+    }
+
+    hub.http("POST /ops", &[], b"\xe5\xe4\xf6").ok();
+    assert_eq!(ann.event().get("data"), "åäö");
+    let form = "Content-Type: application/x-www-form-urlencoded; charset=windows-1251";
+    hub.http("POST /v1/gotify/ops/message", &[form], "message=%C4%E0")
+        .ok();
+    assert_eq!(ann.event().get("data"), "Да");
+}
+
+#[test]
+fn standard_input_may_be_saved_on_windows() {
+    let hub = Hub::start();
+    let data_dir = hub.data_dir().to_str().unwrap().to_owned();
+    let run = |line: &str, input: &[u8]| {
+        let mut program = Program::hubbub(&hub, line.split(' ').chain(["--data-dir", &data_dir]));
+        program.feed(input);
+        program.finish().ok().to_owned()
+    };
+    let mut ann = hub.named(Encoding::Json, "ann");
+    ann.call("subscribe ops").ok();
+    for bytes in saved_on_windows("Büro\n") {
+        for line in ["pub ops", "pub ops -", "msg ann -"] {
+            run(line, &bytes);
+            assert_eq!(ann.event().get("data"), "Büro", "{line}");
+        }
+    }
+
+    for bytes in saved_on_windows(&run("history ops --export", b"")) {
+        let summary = run("import --json", &bytes);
+        assert!(summary.contains(r#""read":6"#), "{summary}");
+    }
+    for bytes in saved_on_windows("[[channel]]\nname = 'plans'\ntopic = 'Büro'\n") {
+        run("config apply - --yes", &bytes);
+        assert!(run("topic plans", b"").contains("Büro"));
+    }
+    for (index, bytes) in saved_on_windows("grüne-Drachen\n").iter().enumerate() {
+        run(&format!("account add bob{index} --admin"), bytes);
+        let hello =
+            json!({"op": "hello", "name": format!("bob{index}"), "password": "grüne-Drachen"});
+        hub.client(Encoding::Json).call_json(hello).ok();
+    }
+}
+
+#[test]
+fn endless_input_is_refused() {
+    let hub = Hub::start();
+    for (line, code, reason) in [
+        ("pub ops", EXIT_REJECTED, "too-large"),
+        ("msg ann -", EXIT_REJECTED, "too-large"),
+        ("request echo -", EXIT_REJECTED, "too-large"),
+        ("import", EXIT_REJECTED, "too-large"),
+        ("pub ops -", EXIT_USAGE, "longer than"),
+        ("alert ops", EXIT_USAGE, "larger than"),
+        ("config diff -", EXIT_USAGE, "larger than"),
+        ("login --with-token", EXIT_USAGE, "longer than"),
+    ] {
+        let output = hubbub_command()
+            .args(["--server", &hub.addr().to_string(), "--data-dir"])
+            .arg(hub.data_dir())
+            .args(line.split(' '))
+            .stdin(std::fs::File::open("/dev/zero").unwrap())
+            .output()
+            .unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{line}: {error}");
+        assert!(error.contains(reason), "{line}: {error}");
     }
 }
 

@@ -49,7 +49,7 @@ impl MemberStatus {
         ServerInfo {
             id: member.id.to_string(),
             name: member.name.clone(),
-            version: Some(member.version.clone()),
+            version: member.version.clone(),
             pid: member.pid,
             client_addr: member.client_addr.to_string(),
             peer_addr: Some(member.peer_addr.to_string()),
@@ -399,7 +399,7 @@ impl ClusterView {
         let me = ServerInfo {
             id: self.id.to_string(),
             name: self.name.clone(),
-            version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
             client_addr: addrs.client.to_string(),
             peer_addr: addrs.peer.map(|a| a.to_string()),

@@ -1,7 +1,9 @@
 //! The settings of the HTTP server.
 
+use hyper::http::uri::Authority;
 use ipnet::IpNet;
 use std::net::IpAddr;
+use url::Url;
 
 /// Settings for HTTP clients and browsers.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -25,19 +27,20 @@ pub struct WebConfig {
 
 impl WebConfig {
     /// Returns the host of the base URL: a name, or an IP address without brackets.
-    pub fn host(&self) -> Option<&str> {
-        let (_, authority) = self.base_url.as_deref()?.split_once("://")?;
-        match authority.strip_prefix('[') {
-            Some(ipv6) => ipv6.split(']').next(),
-            None => authority.split(':').next(),
-        }
+    pub fn host(&self) -> Option<String> {
+        let url = Url::parse(self.base_url.as_deref()?).ok()?;
+        Some(url.host_str()?.trim_matches(['[', ']']).to_owned())
     }
 
     /// Returns the base URL under the name in a `Host` header, if that is one of the other hosts.
     pub(crate) fn other_url(&self, host: &str) -> Option<String> {
-        let name = host.split(':').next()?.to_ascii_lowercase();
-        let url = self.base_url.as_ref()?.replacen(self.host()?, &name, 1);
-        self.other_hosts.contains(&name).then_some(url)
+        let name = Authority::try_from(host).ok()?.host().to_ascii_lowercase();
+        if !self.other_hosts.contains(&name) {
+            return None;
+        }
+        let mut url = Url::parse(self.base_url.as_deref()?).ok()?;
+        url.set_host(Some(&name)).ok()?;
+        Some(url.origin().ascii_serialization())
     }
 
     /// Returns `true` if the base URL names a non-loopback host. The hub is then assumed to be
@@ -66,7 +69,8 @@ mod tests {
                     base_url: Some(url.into()),
                     ..WebConfig::default()
                 }
-                .host(),
+                .host()
+                .as_deref(),
                 Some(host)
             );
         }

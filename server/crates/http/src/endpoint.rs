@@ -8,6 +8,7 @@ use super::session::credentials::Credentials;
 use hubbub_shared::protocol::access::{
     PING_KEY_PREFIX, TOKEN_PREFIX, is_token, is_uuid_key, may_be_secret,
 };
+use mediatype::names::{FORM_DATA, JSON, x_::WWW_FORM_URLENCODED};
 use std::borrow::Cow;
 
 /// The format of an inbound webhook.
@@ -229,9 +230,9 @@ fn is_gotify_message(request: &HttpRequest<'_>) -> bool {
     if request.method != "POST" || request.path[..] != ["message"] {
         return false;
     }
-    let content_type = request.header("content-type").unwrap_or_default();
-    let content_type = content_type.to_ascii_lowercase();
-    let has_fields = content_type.contains("/json") || content_type.contains("form-");
+    let has_fields = request.media_type().is_some_and(|media_type| {
+        [JSON, FORM_DATA, WWW_FORM_URLENCODED].contains(&media_type.subty)
+    });
     let has_bearer = Credentials::from_request(request).is_some_and(|it| it.name.is_none());
     Credentials::from_gotify(request).is_some() || has_bearer && has_fields
 }

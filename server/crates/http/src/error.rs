@@ -1,6 +1,6 @@
 //! HTTP errors and their JSON representation, which has the keys that ntfy clients expect.
 
-use hubbub_shared::protocol::error::{Code, LOGIN_ADVICE, ProtocolError};
+use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::borrow::Cow;
@@ -18,6 +18,9 @@ pub(crate) struct ErrorBody<'a> {
     http: u32,
     /// A human-readable explanation.
     error: &'a str,
+    /// The cause of a denial, if the hub gives one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<DenialReason>,
 }
 
 /// An error that is returned to the client as an HTTP response.
@@ -29,6 +32,8 @@ pub(crate) struct HttpError {
     pub message: Cow<'static, str>,
     /// The value of the `Retry-After` header in seconds, if any.
     pub retry_after_s: Option<u64>,
+    /// The cause of a denial, if there is one.
+    pub reason: Option<DenialReason>,
 }
 
 impl HttpError {
@@ -37,6 +42,7 @@ impl HttpError {
             code,
             message: message.into(),
             retry_after_s: None,
+            reason: None,
         }
     }
 
@@ -78,6 +84,7 @@ impl HttpError {
             code: self.code,
             http: self.status().into(),
             error: &self.message,
+            reason: self.reason,
         }
     }
 
@@ -120,6 +127,7 @@ impl From<ProtocolError> for HttpError {
             code,
             message,
             retry_after_s,
+            reason: error.reason,
         }
     }
 }

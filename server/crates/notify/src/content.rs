@@ -182,8 +182,8 @@ fn is_picture(file: &Attachment) -> bool {
     if let Some(media_type) = &file.media_type {
         return media_type.starts_with("image/");
     }
-    let path = file.url.split(['?', '#']).next().unwrap_or_default();
-    let mut extensions = [&file.name, path]
+    let name_in_url = hubbub_shared::message::notification::file_name(&file.url);
+    let mut extensions = [&file.name, &name_in_url]
         .into_iter()
         .filter_map(|it| it.rsplit('.').next());
     extensions.any(|it| PICTURE_EXTENSIONS.contains(&it.to_ascii_lowercase().as_str()))

@@ -176,9 +176,13 @@ pub(crate) fn is_token(text: &str) -> bool {
 
 /// Splits a URL without a query into the URL without its user information, and that information.
 fn split_token(text: &str) -> Option<(String, String)> {
-    let (scheme, rest) = text.split_once("://")?;
-    let (token, host) = rest.split_once('@')?;
-    (!host.contains('?')).then(|| (format!("{scheme}://{host}"), percent_decode(token)))
+    let mut url = Url::parse(text).ok().filter(|url| url.query().is_none())?;
+    let token = match url.password() {
+        Some(password) => format!("{}:{password}", url.username()),
+        None => url.username().to_owned(),
+    };
+    url.set_username("").and(url.set_password(None)).ok()?;
+    Some((url.into(), percent_decode(&token)))
 }
 
 fn expected(example: &str) -> ProtocolError {

@@ -11,6 +11,7 @@ use hubbub_app::{ClientTask, PendingLogin, Result};
 use hubbub_broker::{Client, CloseReason, PendingCommand, TurnContext};
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::supervisor;
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_FAILED_LOGINS, MAX_MAIL_BYTES, MAX_MAIL_RECIPIENTS, MAX_MAIL_TIME, MAX_SMTP_LINE_BYTES,
@@ -318,7 +319,7 @@ impl SmtpSession {
         else {
             return self.reply("501 5.5.2 the login is canceled; expected Base64", turn);
         };
-        let response = String::from_utf8_lossy(&response);
+        let response = lossy::decode(&response);
         match state {
             State::Credentials(Challenge::User) => {
                 self.state = State::Credentials(Challenge::Password(response.into_owned()));

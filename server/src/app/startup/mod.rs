@@ -321,8 +321,9 @@ fn enable_tls(
             let names = ["localhost".to_owned(), host]
                 .into_iter()
                 .chain(addrs.map(|ip| ip.to_string()));
-            let generated = certificates::self_signed(data_dir, name, names.collect(), web.host())
-                .context("cannot generate a TLS certificate")?;
+            let generated =
+                certificates::self_signed(data_dir, name, names.collect(), web.host().as_deref())
+                    .context("cannot generate a TLS certificate")?;
             TlsFiles {
                 client_ca: tls.client_ca.clone(),
                 ..generated

@@ -508,7 +508,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
                     server.load,
                     server.client_addr,
                     server.uptime_s,
-                    server.version.as_deref().unwrap_or("-"),
+                    server.version,
                     text_if(server.is_self, " (this server)")
                 ));
             }

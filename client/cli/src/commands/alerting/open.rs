@@ -2,8 +2,9 @@
 
 use super::duration_argument;
 use crate::commands::messaging::connection::RetryingConnection;
-use crate::commands::messaging::publish::{NotificationArgs, parse_header, read_stdin_message};
+use crate::commands::messaging::publish::{NotificationArgs, parse_header};
 use crate::commands::messaging::schedules::format_timestamp;
+use crate::commands::messaging::stdin::read_alert_text;
 use crate::commands::runner::as_author;
 use crate::text_args::free_text;
 use clap::Args;
@@ -76,7 +77,7 @@ pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Fa
     args.text.extend(args.message.take());
     reject_action_as_channel(&args.channel)?;
     let text = if args.text.is_empty() || args.text == ["-"] {
-        read_stdin_message("no text for the alert: pass TEXT, such as 'disk full'")?
+        read_alert_text()?
     } else {
         args.text.join(" ")
     };

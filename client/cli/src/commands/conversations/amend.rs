@@ -1,7 +1,7 @@
 //! `hubbub edit` and `hubbub redact`, which change a stored message in place.
 
-use crate::commands::messaging::direct::text_or_stdin;
 use crate::commands::messaging::publish::message_payload;
+use crate::commands::messaging::stdin::text_or_stdin;
 use crate::commands::runner::{Runner, TokenUse};
 use crate::commands::target;
 use crate::text_args::free_text;
@@ -34,7 +34,7 @@ pub(crate) struct EditArgs {
 
 /// Runs `hubbub edit`.
 pub(crate) async fn edit(globals: &Globals, args: EditArgs) -> Result<(), Failure> {
-    let text = text_or_stdin(&args.text)?;
+    let text = text_or_stdin(globals, &args.text).await?;
     let data = message_payload(&text, globals.json)?;
 
     let client = globals.connect(OnDisconnect::Exit).await?;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,14 @@ struct CheckpointFile {
     /// In a file of version 0.5, the last processed messages, as (channel, origin, sequence number).
     #[serde(default, skip_serializing)]
     seen: Vec<(String, String, u64)>,
+}
+
+/// Reads a file, or of a huge one only so much that it fails to parse as a checkpoint.
+fn read_start(path: &Path) -> std::io::Result<Vec<u8>> {
+    const MAX_BYTES: u64 = 64 << 20;
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 impl CheckpointFile {
@@ -129,10 +138,9 @@ impl Checkpoint {
             _ => {}
         }
 
-        let file: Option<CheckpointFile> = match std::fs::read(&path) {
+        let file: Option<CheckpointFile> = match read_start(&path) {
             Ok(text) => {
-                let read_backup =
-                    || CheckpointFile::parse(&std::fs::read(backup_path(&path)).ok()?);
+                let read_backup = || CheckpointFile::parse(&read_start(&backup_path(&path)).ok()?);
                 let saved = CheckpointFile::parse(&text).or_else(read_backup);
                 Some(saved.ok_or_else(|| file_error(&"file is corrupt; delete it to start over"))?)
             }

@@ -5,13 +5,13 @@ use crate::commands::messaging::connection::{DEFAULT_TIMEOUT, RetryingConnection
 use crate::commands::messaging::publish::{
     OutgoingPayload, invalid_json, message_payload, parse_payload,
 };
+use crate::commands::messaging::stdin::text_or_stdin;
 use crate::commands::target;
 use crate::text_args::free_text;
 use clap::Args;
 use hubbub_client::{Error, Headers};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::input;
 use hubbub_console::output::{Output, print_notice, print_result};
 use hubbub_shared::encoding::text::pluralize;
 use serde_json::json;
@@ -54,7 +54,7 @@ pub(crate) async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure>
     let filename = args.filename.as_deref();
     let (text, is_json) = match &args.file {
         Some(path) if args.text.is_empty() => (file_name(path, filename), false),
-        _ => (text_or_stdin(&args.text)?, globals.json),
+        _ => (text_or_stdin(globals, &args.text).await?, globals.json),
     };
     let mut data = message_payload(&text, is_json)?;
     let attachment = match &args.file {
@@ -115,7 +115,7 @@ pub(crate) struct RequestArgs {
 
 /// Runs `hubbub request`.
 pub(crate) async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
-    let text = text_or_stdin(&args.text)?;
+    let text = text_or_stdin(globals, &args.text).await?;
     // Default to `null`, so that `hubbub request time --json` works.
     let text = if globals.json && args.text.is_empty() {
         "null".to_owned()
@@ -136,17 +136,4 @@ pub(crate) async fn request(globals: &Globals, args: RequestArgs) -> Result<(), 
     out.flush()?;
     let _ = client.close().await;
     Ok(())
-}
-
-/// Joins `words` with spaces. If the only word is `-`, reads standard input instead and strips the
-/// final newline.
-pub(crate) fn text_or_stdin(words: &[String]) -> Result<String, Failure> {
-    if words != ["-"] {
-        return Ok(words.join(" "));
-    }
-    let mut text = input::read_stdin()?;
-    if text.ends_with('\n') {
-        text.pop();
-    }
-    Ok(text)
 }

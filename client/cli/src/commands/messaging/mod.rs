@@ -9,6 +9,7 @@ pub(crate) mod publish;
 pub(crate) mod schedules;
 pub(crate) mod serve;
 pub(crate) mod shutdown;
+pub(crate) mod stdin;
 pub(crate) mod subscribe;
 pub(crate) mod template;
 pub(crate) mod transfer;

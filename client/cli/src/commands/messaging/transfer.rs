@@ -9,8 +9,10 @@ use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_result, print_warning, push_json};
 use hubbub_console::progress::MessageCounter;
+use hubbub_console::units::format_bytes;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::lossy::LineReader;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::Notification;
@@ -19,7 +21,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufRead, BufReader, IsTerminal, stdin};
+use std::io::{ErrorKind, IsTerminal, Read, stdin};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -171,18 +173,20 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
         None => "standard input".to_owned(),
     };
     let read_error = |error| Failure::usage(format!("cannot read {name}: {error}"));
-    let (mut input, length): (Box<dyn BufRead>, _) = match &path {
-        None => (Box::new(stdin().lock()), 0),
+    let (input, length): (Box<dyn Read + Send>, _) = match &path {
+        None => (Box::new(stdin()), 0),
         Some(path) => {
             let file = File::open(path).map_err(read_error)?;
             let length = file.metadata().map_or(0, |metadata| metadata.len());
-            (Box::new(BufReader::new(file)), length)
+            (Box::new(file), length)
         }
     };
 
     let client = connect(globals).await?;
     globals.login_as_operator(&client).await?;
-    let max_batch_bytes = MAX_BATCH_BYTES.min(client.server_info().limits.max_frame / 2);
+    let max_frame = client.server_info().limits.max_frame;
+    let max_batch_bytes = MAX_BATCH_BYTES.min(max_frame / 2);
+    let mut lines = LineReader::new(input).map_err(read_error)?;
     let mut importer = Importer {
         client,
         first_line: 1,
@@ -191,7 +195,6 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
         expired: 0,
     };
     let mut progress = MessageCounter::new(true);
-    let mut line = String::new();
     let mut line_number = 0;
     let mut count = 0;
     let mut file_count = 0;
@@ -199,9 +202,20 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
     let mut batch_bytes = 0;
 
     loop {
-        line.clear();
-        let line_length = input.read_line(&mut line).map_err(read_error)?;
-        let is_eof = line_length == 0;
+        let line = match lines.next_line(max_frame) {
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+                importer.send(line_number).await?;
+                let limit = format_bytes(max_frame as u64);
+                return Err(Failure::rejected(format!(
+                    "line {} of {name}: too-large: it exceeds the hub's limit of {limit}{}",
+                    line_number + 1,
+                    importer.advice(true)
+                )));
+            }
+            line => line.map_err(read_error)?,
+        };
+        let is_eof = line.is_none();
+        let line = line.unwrap_or_default();
         if batch_bytes + line.len() > max_batch_bytes || is_eof {
             importer.send(line_number).await?;
             batch_bytes = 0;
@@ -213,7 +227,7 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
         }
 
         line_number += 1;
-        bytes_read += line_length;
+        bytes_read += line.len() + 1;
         if !line.trim().is_empty() {
             let message: Box<RawValue> = serde_json::from_str(line.trim()).map_err(|error| {
                 Failure::usage(format!(
@@ -223,7 +237,7 @@ pub(crate) async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Fa
             importer.batch.push(message);
             count += 1;
             file_count += u64::from(links_to_file(&line));
-            batch_bytes += line.len();
+            batch_bytes += line.len() + 1;
         }
     }
 
@@ -276,21 +290,29 @@ impl Importer {
         let reply = reply.map_err(|error| {
             let is_too_large =
                 matches!(&error, Error::Rejected(error) if error.code == Code::TooLarge);
-            let Failure {
-                exit, mut message, ..
-            } = Failure::from(error);
-            if is_too_large {
-                message +=
-                    "; start the server with a larger --max-frame or --max-queue, and import the \
-                     file again";
-            }
-            if self.added > 0 {
-                message += &format!("; {} before them stay imported", pluralize(self.added, "message"));
-            }
-            Failure::new(exit, format!("lines {first_line} to {last_line}: {message}"))
+            let Failure { exit, message, .. } = Failure::from(error);
+            let advice = self.advice(is_too_large);
+            Failure::new(
+                exit,
+                format!("lines {first_line} to {last_line}: {message}{advice}"),
+            )
         })?;
         self.added += reply.added;
         self.expired += reply.expired;
         Ok(())
+    }
+
+    /// Returns the end of an error message, which says how to go on and what has been imported.
+    fn advice(&self, is_too_large: bool) -> String {
+        let mut advice = String::new();
+        if is_too_large {
+            advice += "; start the server with a larger --max-frame or --max-queue, and import the \
+                       file again";
+        }
+        if self.added > 0 {
+            let added = pluralize(self.added, "message");
+            advice += &format!("; {added} before them stay imported");
+        }
+        advice
     }
 }

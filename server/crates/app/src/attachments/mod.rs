@@ -15,6 +15,7 @@ use hubbub_broker::quota::{Tenant, exceeded};
 use hubbub_broker::{ClockMonitor, Now};
 use hubbub_net::rt;
 use hubbub_shared::clock;
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::notification::Attachment;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{MAX_ATTACHMENT_BYTES, MAX_INCOMPLETE_UPLOAD_BYTES};
@@ -443,16 +444,10 @@ impl Drop for Upload {
 
 /// Detects the media type and the file extension of a file from its first chunk.
 fn sniff(first_chunk: &[u8]) -> (&'static str, &'static str) {
-    // The chunk may end in the middle of a UTF-8 sequence.
-    let is_text = || {
-        std::str::from_utf8(first_chunk)
-            .err()
-            .is_none_or(|error| error.error_len().is_none() && first_chunk.len() == CHUNK_BYTES)
-    };
     match infer::get(first_chunk) {
         Some(kind) => (kind.mime_type(), kind.extension()),
-        None if is_text() => ("text/plain", "txt"),
-        None => (UNKNOWN_TYPE, "bin"),
+        None if lossy::is_binary(first_chunk) => (UNKNOWN_TYPE, "bin"),
+        None => ("text/plain", "txt"),
     }
 }
 

@@ -2,8 +2,7 @@
 
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD, STANDARD, STANDARD_NO_PAD};
 use base64::{Engine, alphabet};
-use charset::Charset;
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::lossy::{self, Charset};
 
 /// Replaces each `=?CHARSET?B|Q?TEXT?=` in `text`. Also accepts what the RFC forbids but senders
 /// do: words without spaces around them, and a character that is split between two words.
@@ -52,9 +51,8 @@ impl Word {
         let (encoded, rest) = rest.split_once("?=").unwrap_or((rest, ""));
         // A language may follow the name (RFC 2231).
         let name = label.split('*').next()?.to_ascii_lowercase();
-        let charset = Charset::for_label_no_replacement(name.replace("cp932", "ms932").as_bytes());
         let word = Word {
-            charset: charset.filter(|charset| charset.name() != "UTF-8"),
+            charset: lossy::declared_charset(&name.replace("cp932", "ms932")),
             base64: to_base64(encoded),
         };
         Some((word, rest))
@@ -62,11 +60,11 @@ impl Word {
 
     fn into_text(self) -> String {
         let bytes = decode_b(&self.base64);
-        match self.charset {
+        let text = lossy::decode_as(&bytes, self.charset);
+        match self.charset.map(Charset::name) {
             // This decoder reports an error between two words, because escape sequences meet there.
-            Some(it) if it.name() == "ISO-2022-JP" => it.decode(&bytes).0.replace('\u{fffd}', ""),
-            Some(charset) => charset.decode(&bytes).0.into_owned(),
-            None => lossy::decode(&bytes).into_owned(),
+            Some("ISO-2022-JP") => text.replace('\u{fffd}', ""),
+            _ => text.into_owned(),
         }
     }
 }

@@ -13,7 +13,7 @@ const CREDENTIALS: &str =
     "accesskey apikey auth authorization password privatekey secret secretkey token";
 
 /// Parses the value in `bytes`, and ignores what follows unless that is another one. Invalid UTF-8 is
-/// read as Latin-1, and an unpaired surrogate as U+FFFD.
+/// read as Windows-1252, and an unpaired surrogate as U+FFFD.
 pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let text = repair(bytes);
     tree::check_keys(text.as_bytes())?;

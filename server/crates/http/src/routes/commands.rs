@@ -5,7 +5,7 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_shared::encoding::{json, lossy};
 use hubbub_shared::protocol::command::{
-    ArgKind, COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Semantics, Value,
+    COMMANDS, Command, CommandSpec, Encodings, MAX_ARGS, Semantics, Value,
 };
 use std::borrow::Cow;
 
@@ -70,13 +70,7 @@ impl<'a> Arguments<'a> {
             return Ok(Arguments::Query(query_values));
         }
 
-        let body = if spec.args.iter().any(|arg| arg.kind == ArgKind::Data) {
-            lossy::decode(body)
-        } else {
-            std::str::from_utf8(body)
-                .map_err(|_| HttpError::new(40011, "the body is not UTF-8"))?
-                .into()
-        };
+        let body = lossy::decode(body);
         let Some(rest) = body.trim().strip_prefix('{') else {
             return Err(HttpError::new(
                 40024,

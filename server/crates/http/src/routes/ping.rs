@@ -193,8 +193,12 @@ async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (Vec<u8>, Result<
     let upload = loop {
         match body.read(MAX_PING_BYTES).await {
             Ok(chunk) if !chunk.is_empty() => {
-                // Keep enough to see that something is missing, and to skip a split character.
-                end.drain(..end.len().saturating_sub(max_bytes + char::MAX.len_utf8()));
+                // Keep enough to see that something is missing, even in UTF-16. Its byte order
+                // mark stays in front, and its code units stay aligned.
+                let surplus = end.len().saturating_sub(2 * max_bytes + 16) / 2 * 2;
+                if surplus > 0 {
+                    end.drain(2..2 + surplus);
+                }
                 end.extend_from_slice(&chunk);
             }
             result => break result.map(drop),

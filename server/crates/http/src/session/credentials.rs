@@ -2,6 +2,7 @@
 
 use crate::request::HttpRequest;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD, Engine};
+use hubbub_shared::encoding::lossy;
 
 const HUB_AUTHORIZATION: &str = "x-hubbub-authorization";
 
@@ -52,7 +53,8 @@ impl Credentials {
         if !scheme.eq_ignore_ascii_case("basic") {
             return None;
         }
-        let decoded = String::from_utf8(BASE64_STANDARD.decode(value.trim()).ok()?).ok()?;
+        let bytes = BASE64_STANDARD.decode(value.trim()).ok()?;
+        let decoded = lossy::decode(&bytes);
         let (name, secret) = decoded.split_once(':')?;
         Some(Credentials {
             name: Some(name.to_owned()).filter(|name| !name.is_empty()),

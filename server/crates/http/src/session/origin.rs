@@ -8,6 +8,7 @@ use crate::WebConfig;
 use crate::endpoint::Endpoint;
 use crate::error::HttpError;
 use crate::request::HttpRequest;
+use hyper::http::uri::{Authority, Uri};
 use std::net::IpAddr;
 
 /// Rejects an unauthenticated request that may originate from a foreign web page.
@@ -31,9 +32,7 @@ pub(crate) fn check(
     }
 
     let is_allowed = |origin: &str| {
-        let is_same = origin
-            .split_once("://")
-            .is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
+        let is_same = has_authority(origin, host);
         let is_listed = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(origin);
         is_same || web.allow_origin.iter().chain(&web.base_url).any(is_listed)
     };
@@ -119,22 +118,26 @@ pub(crate) fn is_public(request: &HttpRequest<'_>) -> bool {
 /// Returns `true` if `host` is an IP address, a local name or a configured host. An attacker cannot
 /// use these for DNS rebinding.
 fn is_trusted_host(web: &WebConfig, host: &str) -> bool {
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        _ => host,
-    };
+    let authority = Authority::try_from(host);
+    let name = authority.as_ref().map_or(host, Authority::host);
     let tld = name.rsplit('.').next().unwrap_or_default();
     let is_local = ["localhost", "local", "internal"]
         .iter()
         .any(|local_tld| tld.eq_ignore_ascii_case(local_tld));
-    let urls = web.base_url.iter().chain(&web.allow_origin);
-    let mut hosts = urls.filter_map(|url| url.split_once("://").map(|(_, host)| host));
+    let mut urls = web.base_url.iter().chain(&web.allow_origin);
     name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
         || is_local
         || tld == name
         || web.other_url(host).is_some()
-        || hosts
-            .any(|allowed| allowed.eq_ignore_ascii_case(host) || allowed.eq_ignore_ascii_case(name))
+        || urls.any(|url| has_authority(url, host) || has_authority(url, name))
+}
+
+/// Returns `true` if the host and port that `url` spells out are `authority`, ignoring case.
+fn has_authority(url: &str, authority: &str) -> bool {
+    let Ok(uri) = Uri::try_from(url) else {
+        return false;
+    };
+    uri.scheme().is_some() && uri.authority().is_some_and(|own| own == authority)
 }
 
 /// Returns `true` if the path ends in `publish`, `send` or `trigger`. A `GET` request for such a

@@ -16,6 +16,7 @@ use hubbub_app::{Caller, ClientTask, PendingLogin};
 use hubbub_broker::{Client, CloseReason, TurnContext};
 use hubbub_net::connection_handler::{Input, Protocol};
 use hubbub_shared::clock;
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_SESSION_EXPIRY_S;
@@ -107,7 +108,7 @@ impl Handshake {
         }
 
         if self.pending_login.is_none() {
-            let password = String::from_utf8_lossy(connect.password);
+            let password = lossy::decode(connect.password);
             self.pending_login = server.authenticate(client, connect.user, &password, turn)?;
         }
         if let Some(login) = &mut self.pending_login {

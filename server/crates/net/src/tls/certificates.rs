@@ -2,8 +2,8 @@
 
 use crate::files::write_atomic;
 use anyhow::{Context, anyhow, bail};
-use hubbub_shared::clock;
 use hubbub_shared::fingerprint::Fingerprint;
+use hubbub_shared::{clock, config_file};
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::RootCertStore;
 use rustls::client::verify_server_name;
@@ -15,7 +15,6 @@ use rustls::server::{
 };
 use rustls::sign::CertifiedKey;
 use std::fs;
-use std::io::Read;
 use std::net::IpAddr;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
@@ -30,8 +29,6 @@ use x509_cert::ext::pkix::name::GeneralName;
 /// File names of the self-signed certificate and its key in the data directory.
 const SELF_SIGNED_CERT_FILE: &str = "tls-cert.pem";
 const SELF_SIGNED_KEY_FILE: &str = "tls-key.pem";
-/// The size limit of a PEM file. For comparison, a bundle of all public CAs is about 200 KiB.
-const MAX_FILE_BYTES: u64 = 4 << 20;
 
 /// Paths of the PEM files that configure TLS.
 #[derive(Debug, Clone, PartialEq)]
@@ -275,11 +272,7 @@ fn write(path: &Path, text: &[u8]) -> anyhow::Result<()> {
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let result =
-        fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
-    result.with_context(|| format!("cannot read {}", path.display()))?;
-    Ok(bytes)
+    Ok(config_file::read(path)?.into_bytes())
 }
 
 /// Reads the certificates in a PEM file. Fails if there are none.

@@ -41,7 +41,7 @@ pub struct CheckOutcome {
     /// redirects, that of the certificate that expires first.
     pub certificate: Option<Range<Timestamp>>,
     /// Up to 1 MiB of the response's body, if the caller wants it. It is never decompressed.
-    pub body: Vec<u8>,
+    pub body: String,
 }
 
 /// The TLS settings that all checks share.

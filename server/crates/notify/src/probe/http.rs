@@ -3,6 +3,7 @@
 use super::check::RunningCheck;
 use super::error::CheckError;
 use super::{ProbeHeader, find_header};
+use hubbub_shared::encoding::lossy;
 use parking_lot::Mutex;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -119,9 +120,14 @@ impl RunningCheck<'_> {
         let media_type = body.mime_type().unwrap_or_default().to_ascii_lowercase();
         let is_stream = body.content_length().is_none()
             && STREAM_TYPES.iter().any(|it| media_type.starts_with(it));
+        let charset = body.charset().and_then(lossy::declared_charset);
         let mut reader = body.into_reader().take(MAX_BODY_BYTES);
         let result = if self.wants_body {
-            reader.read_to_end(&mut self.outcome.body).map(drop)
+            // A stream that times out still has a beginning.
+            let mut bytes = Vec::new();
+            let result = reader.read_to_end(&mut bytes);
+            self.outcome.body = lossy::decode_as(&bytes, charset).into_owned();
+            result.map(drop)
         } else if is_stream {
             Ok(())
         } else {

@@ -200,7 +200,7 @@ fn any_status_is_an_answer() {
     let probe = probe(&address, &["Host: shop.example"]);
     let outcome = SENDER.check(&probe, true);
     assert_eq!((outcome.error, outcome.status), (None, Some(502)));
-    assert_eq!(outcome.body, b"sorry");
+    assert_eq!(outcome.body, "sorry");
 
     let request = server.request();
     assert_eq!(request.path, "/a?b");
@@ -316,7 +316,7 @@ fn large_pages_and_streams_are_up() {
     let outcome = SENDER.check_within(&camera, false, LONG_TIMEOUT);
     assert!(outcome.error.is_none() && outcome.duration < LONG_TIMEOUT);
     let outcome = SENDER.check_within(&camera, true, 3 * SHORT_TIMEOUT);
-    assert!(outcome.error.is_none() && outcome.body.starts_with(b"x"));
+    assert!(outcome.error.is_none() && outcome.body.starts_with('x'));
 }
 
 #[test]
@@ -407,7 +407,7 @@ fn the_host_header_names_the_certificate_and_no_session_is_resumed() {
     let host = https_server("shop.example", 2020..2200, "200 OK");
     let probe = probe(&format!("https://{host}"), &["host: shop.example:8443"]);
     for _ in 0..2 {
-        assert_eq!(SENDER.check(&probe, true).body, b"Some(Full)");
+        assert_eq!(SENDER.check(&probe, true).body, "Some(Full)");
     }
 }
 
@@ -458,7 +458,7 @@ fn an_override_answers_except_in_a_drill() {
     });
     let up = probe("https://shop.example", &[]);
     let outcome = sender.check(&up, true);
-    assert_eq!((outcome.status, outcome.body), (Some(200), b"hello".into()));
+    assert_eq!((outcome.status, outcome.body), (Some(200), "hello".into()));
     let outcome = sender.check(&probe("https://shop.example/down", &[]), true);
     assert_eq!(outcome.error.as_deref(), Some("The connection is refused"));
 

@@ -6,8 +6,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
-use charset::{Charset, decode_latin1};
 use hubbub_app::{Result, decode_words};
+use hubbub_shared::encoding::lossy;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_MAIL_HEADER_BYTES;
 use mailparse::body::Body;
@@ -82,7 +82,7 @@ impl<'a> Part<'a> {
             Err(error) if error.error_len().is_some() || !may_be_truncated => {
                 Some(self.decode_text(raw))
                     .filter(|text| !text.contains(char::REPLACEMENT_CHARACTER))
-                    .unwrap_or_else(|| decode_latin1(raw))
+                    .unwrap_or_else(|| lossy::decode(raw))
             }
             _ => String::from_utf8_lossy(raw),
         };
@@ -148,16 +148,9 @@ impl<'a> Part<'a> {
         }
     }
 
-    /// Converts `content` from the part's character set. UTF-8 is recognized whatever the label,
-    /// because cron and scripts often get that wrong.
+    /// Converts `content` from the part's character set.
     pub(super) fn decode_text<'b>(&self, content: &'b [u8]) -> Cow<'b, str> {
-        let charset = Charset::for_label_no_replacement(self.content_type.charset.as_bytes());
-        match (str::from_utf8(content), charset) {
-            // ISO-2022-JP consists of ASCII bytes.
-            (Ok(text), _) if !text.is_ascii() => text.trim_start_matches('\u{feff}').into(),
-            (_, Some(charset)) => charset.decode(content).0,
-            (_, None) => decode_latin1(content),
-        }
+        lossy::decode_as(content, lossy::declared_charset(&self.content_type.charset))
     }
 }
 

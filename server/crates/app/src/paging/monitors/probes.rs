@@ -279,8 +279,7 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
     check.observations.push((CERTIFICATE_KEY.into(), expiry));
 
     let fields = Reading::new(&check.reading);
-    let body = String::from_utf8_lossy(&outcome.body);
-    let body = Reading::new(&body);
+    let body = Reading::new(&outcome.body);
     for condition in monitor.conditions() {
         let observation = if is_about_body(condition) {
             let field = condition.field.as_deref();

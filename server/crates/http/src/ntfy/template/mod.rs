@@ -114,7 +114,7 @@ fn form_payload(body: &[u8]) -> Option<String> {
     if !body.first()?.is_ascii_alphabetic() {
         return None;
     }
-    let (_, payload) = form_pairs(body).find(|(name, _)| name == "payload")?;
+    let (_, payload) = form_pairs(body, None).find(|(name, _)| name == "payload")?;
     Some(payload.into_owned())
 }
 

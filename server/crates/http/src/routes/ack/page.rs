@@ -14,6 +14,7 @@ use hubbub_shared::message::notification::shorten;
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::{Timestamp, clock};
+use hyper::http::uri::{Authority, Uri};
 use hyper::{StatusCode, header};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
@@ -85,7 +86,7 @@ pub(crate) fn private_topic(hub_url: &str, name: &str, is_valid: bool, is_drill:
         return response;
     }
 
-    let (scheme, address) = hub_url.split_once("://").unwrap_or_default();
+    let uri = Uri::try_from(hub_url).unwrap_or_default();
     let content = format!(
         "<h1>Get your notifications in the ntfy app</h1>\n\
          <h2>On Android</h2>\n\
@@ -98,8 +99,8 @@ pub(crate) fn private_topic(hub_url: &str, name: &str, is_valid: bool, is_drill:
          <p>You need no password. Keep this link to yourself: whoever has it can read your \
          notifications, and acknowledge alerts in your name.</p>\n\
          <footer><a href=\"https://docs.ntfy.sh/subscribe/phone/\">Get the ntfy app</a></footer>",
-        address = escape_html(address),
-        is_secure = scheme == "https",
+        address = escape_html(uri.authority().map_or("", Authority::as_str)),
+        is_secure = uri.scheme_str() == Some("https"),
         server = escape_html(hub_url),
     );
     page("Add the ntfy app", &content, is_drill)

@@ -2,10 +2,11 @@
 
 use crate::error::HttpError;
 use crate::ntfy::json;
-use crate::request::{check_json_size, form_pairs};
+use crate::request::{check_json_size, declared_charset, form_pairs};
 use bytes::Bytes;
 use futures::FutureExt;
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::lossy::{self, Charset};
+use mediatype::MediaType;
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -18,8 +19,6 @@ const MAX_REPAIR_BYTES: usize = 1 << 20;
 /// The member in which [`parse`] lists the unknown fields of a form, one per line. JSON cannot have
 /// it, because its keys are lowercased.
 pub(super) const OTHER_FIELDS: &str = "Other";
-
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// The fields of a body, and the name and content of each of its files.
 type Form = (Value, Vec<(String, Bytes)>);
@@ -36,15 +35,18 @@ pub(super) fn parse(body: &Bytes, content_type: &str, names: &[&str]) -> Result<
     }
 
     // Otherwise `Content-Type` is no guide, because `curl -d` labels JSON as a form.
-    let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
     if is_json(body) {
         return Ok((parse_json(body)?, Vec::new()));
     }
     let mut object = Map::new();
-    for (name, value) in form_pairs(body) {
+    for (name, value) in form_pairs(body, charset_of(content_type)) {
         insert_field(&mut object, &name, &value, names);
     }
     Ok((object.into(), Vec::new()))
+}
+
+fn charset_of(content_type: &str) -> Option<Charset> {
+    declared_charset(&MediaType::parse(content_type).ok()?)
 }
 
 /// Adds a form's field to `object`, or to its member [`OTHER_FIELDS`] unless it is in `names`. Such
@@ -59,7 +61,6 @@ fn insert_field(object: &mut Map<String, Value>, name: &str, value: &str, names:
 
 /// Returns `true` if a body starts like a JSON object or array, and so is not a form.
 pub(super) fn is_json(body: &[u8]) -> bool {
-    let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
     matches!(body.trim_ascii_start(), [b'{' | b'[', ..])
 }
 
@@ -108,11 +109,19 @@ async fn multipart_fields(body: Bytes, boundary: String, names: &[&str]) -> mult
     while let Some(field) = form.next_field().await? {
         let name = field.name().unwrap_or_default().to_owned();
         let file_name = field.file_name().map(str::to_owned);
+        let charset = field
+            .content_type()
+            .and_then(|mime| charset_of(mime.as_ref()));
         let content = field.bytes().await?;
         match file_name {
             Some(_) if content.is_empty() => {}
             Some(file) if !names.contains(&name.as_str()) => files.push((file, content)),
-            _ => insert_field(&mut object, &name, &lossy::decode(&content), names),
+            _ => insert_field(
+                &mut object,
+                &name,
+                &lossy::decode_as(&content, charset),
+                names,
+            ),
         }
     }
     Ok((object.into(), files))

@@ -361,7 +361,7 @@ impl InboundMessage {
         }
         let image = &self.image;
         if !image.is_empty() {
-            let name = publication::file_name(image);
+            let name = hubbub_shared::message::notification::file_name(image);
             let file = publication::linked_attachment(name, image, Some("image/*"));
             headers.append("attachment", &file);
         }
