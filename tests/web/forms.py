@@ -178,6 +178,20 @@ def unmuting_restores_the_level(page):
     expect(level).to_have_value("all")
 
 
+def errors_need_no_knowledge_of_commands(page):
+    visit(page, "?admin=people")
+    click(page, "Add a person")
+    page.get_by_role("textbox", name="User name").fill("Bob")
+    page.get_by_label("Password").fill("correct-horse")
+    click(page, "Add person")
+    expect_outcome(page, "choose another name, or change that account")
+
+    visit(page, "?channel=plans")
+    page.get_by_role("textbox", name="Topic").fill("é" * 515)
+    click(page, "Save topic")
+    expect_outcome(page, "is too long by 3 characters")
+
+
 # It accepts connections and never answers, so no delivery fails while the test runs.
 listener = socket.create_server(("127.0.0.1", 0))
 PAGER = "http://%s:%d/pager" % listener.getsockname()
@@ -200,6 +214,7 @@ with sync_playwright() as playwright:
         deleted_rule_stays_deleted,
         monitor_keeps_its_new_condition,
         unmuting_restores_the_level,
+        errors_need_no_knowledge_of_commands,
         canceled_message_is_not_scheduled_again,
     ):
         step(page)

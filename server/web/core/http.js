@@ -8,8 +8,7 @@ import { fetchFromHub } from "../lib/fetch.js";
 const DIAGNOSIS_TIMEOUT_MS = 10_000;
 const LOGOUT_TIMEOUT_MS = 5000;
 const MISDIRECTED_REQUEST = 421;
-/** The hub's refusal to end a session that is over. No code tells it from a banned address. */
-const NO_SUCH_SESSION = "log in to delete a token";
+
 
 /** An error response from the hub. */
 export class HttpError extends Error {
@@ -98,7 +97,8 @@ export async function endSession(token) {
       signal: AbortSignal.timeout(LOGOUT_TIMEOUT_MS),
     });
     const reply = await response.json();
-    return response.ok || reply.error === NO_SUCH_SESSION;
+    // The hub asks for a login if the session is already over.
+    return response.ok || reply.reason === "login-required";
   } catch {
     return false;
   }

@@ -10,5 +10,6 @@ export function fetchFromHub(url, init) {
   const headers = new Headers(init.headers);
   headers.set("X-Hubbub-Authorization", headers.get("Authorization") || "none");
   headers.delete("Authorization");
+  headers.set("Time-Zone", Intl.DateTimeFormat().resolvedOptions().timeZone);
   return fetch(url, { ...init, headers });
 }

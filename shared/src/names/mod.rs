@@ -399,7 +399,7 @@ const BYTE_CLASSES: [u8; 256] = {
     table
 };
 
-const BAD_LENGTH: &str = "a channel name must be 1 to 1024 bytes long";
+const BAD_LENGTH: &str = "a channel name must not be empty, or longer than 1 KiB";
 
 fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, str>> {
     let bytes = name.as_bytes();

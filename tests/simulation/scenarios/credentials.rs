@@ -77,6 +77,7 @@ const USES: &[(Level, &[&str])] = &[
         Level::Anybody,
         &[
             "help",
+            "parse ping",
             "hello",
             "name",
             "whoami",

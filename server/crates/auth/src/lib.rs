@@ -562,7 +562,7 @@ impl AccessControl {
         }
         match login.and_then(Login::account) {
             Some(name) => not_allowed(format!(
-                "{name} has no permissions; an admin can grant them with the allow command"
+                "{name} has no permissions; an admin can grant some"
             )),
             None => Err(ProtocolError::denied(
                 DenialReason::LoginRequired,

@@ -81,7 +81,7 @@ impl Provider {
             |text: &str| text.len() > MAX_SHORT_TEXT_BYTES || text.contains(char::is_control);
         if is_unusable(url) || from.is_some_and(is_unusable) {
             return Err(ProtocolError::bad_argument(format!(
-                "a setting can have at most {MAX_SHORT_TEXT_BYTES} bytes, and no control characters"
+                "a setting can have at most {MAX_SHORT_TEXT_BYTES} characters, and no control characters"
             )));
         }
 
@@ -164,8 +164,7 @@ fn telegram(text: &str) -> Option<Provider> {
 
 fn not_set_up(kind: &str) -> Invalid {
     Invalid(format!(
-        "the provider {kind} is not set up; an admin can do that under Admin, Mail and phone, or \
-         with provider set {kind}"
+        "the provider {kind} is not set up; an admin can do that under Admin, Mail and phone"
     ))
 }
 

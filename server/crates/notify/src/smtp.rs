@@ -145,7 +145,7 @@ impl FromStr for SmtpUrl {
             (user, Some(password)) => Some((percent_decode(user), percent_decode(password))),
         };
         if login.is_some() && tls == TlsMode::None && !is_loopback(&host) {
-            let error = invalid("tls=none would send the password unencrypted");
+            let error = invalid("without TLS or STARTTLS, the password would be sent unencrypted");
             return Err(error.about(FaultySetting::Security));
         }
 

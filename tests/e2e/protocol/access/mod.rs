@@ -231,7 +231,7 @@ fn password_login_validates_credentials(encoding: Encoding) {
     let hub = Hub::start();
     let mut admin = hub.operator();
     let error = admin.call("account add ann horse battery staple").error();
-    assert!(error.1.contains("role=admin"), "{error:?}");
+    assert!(error.1.contains("role admin"), "{error:?}");
     admin
         .call("account add Ann role=admin horse battery staple")
         .ok();

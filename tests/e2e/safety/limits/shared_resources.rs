@@ -132,7 +132,7 @@ fn changes_to_paging_are_charged_to_the_rate_limit() {
     let long = "x".repeat(3_900);
     for (token, command) in add_members(&hub)
         .iter()
-        .zip(["contact delete", "rotation cancel"])
+        .zip(["delete some", "cancel some"])
     {
         let mut member = login(&hub, token);
         member.call(&format!("{command} {long}"));

@@ -273,8 +273,8 @@ fn missing_settings_are_named(world: &World) {
     );
     for (target, option) in [
         (CALL, "--base-url"),
-        (PUSHOVER, "provider set pushover"),
-        ("telegram:42", "provider set telegram"),
+        (PUSHOVER, "provider pushover is not set up"),
+        ("telegram:42", "provider telegram is not set up"),
     ] {
         let (_, error) = ann.call(&format!("contact add {target}")).error();
         assert!(
@@ -467,7 +467,7 @@ fn deleted_provider_is_a_gap_until_it_is_set_again(world: &World) {
     assert_eq!(f.run("oncall ops")["problems"][0]["impact"], "nobody-paged");
     let contact = f.run("contacts ann")["contacts"][0].take();
     assert_eq!(contact["state"], "failing");
-    assert!(text(&contact["last_error"]).contains("provider set pushover"));
+    assert!(text(&contact["last_error"]).contains("provider pushover is not set up"));
     assert_eq!(f.next(&root).json()["alert"]["key"], "coverage-gaps");
 
     // By now, the next retry is most of an hour away.

@@ -49,7 +49,7 @@ pub(crate) async fn invite(call: Arc<OwnedCall>) -> Result<Reply> {
     let commit = call.change_acl(move |_, cache, changes| {
         if cache.invitation(&id).is_none() {
             return Err(ProtocolError::bad_argument(format!(
-                "invitation {} does not exist; the invites command lists them",
+                "invitation {} does not exist",
                 quote(&id)
             )));
         }

@@ -154,8 +154,8 @@ impl Server {
             return accept_password(login, self, client, turn).map(|()| None);
         }
 
-        let message = "the token is unknown or was revoked; log in again with NAME PASSWORD, or \
-             use a new token from `hubbub token create`, or the server's operator.token";
+        let message = "the token is unknown or was revoked; log in again with your name and password, with a new token, \
+                 or with the server's operator.token";
         let error = ProtocolError::denied(DenialReason::InvalidToken, message);
         audit::login_failed(client, "token", None, &error);
         Err(error)

@@ -238,7 +238,7 @@ pub(super) async fn account(call: Arc<OwnedCall>) -> Result<Reply> {
         if account.role != Role::Admin && !call.server.access.has_other_admin(&name) {
             let message = match cache.account(&name) {
                 Some(_) => format!("{name} is the only admin; make another account an admin first"),
-                None => "the first account must be an admin: add role=admin".to_owned(),
+                None => "the first account must be an admin; give it the role admin".to_owned(),
             };
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
@@ -274,7 +274,7 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now: Timestamp) -> Resul
     let mut accounts = cache.accounts();
     if let Some(other) = accounts.find(|other| normalize(&other.name) == normalized) {
         let message = format!(
-            "the account {} has this name or a similar one; choose another, or use account change",
+            "the account {} has this name or a similar one; choose another name, or change that account",
             other.name
         );
         return Err(ProtocolError::new(Code::NameTaken, message));
@@ -297,7 +297,7 @@ pub(super) fn new_account(cache: &AclCache, name: &str, now: Timestamp) -> Resul
 pub(super) async fn hash_new_password(call: &OwnedCall, password: &str) -> Result<String> {
     if !(MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
         return Err(ProtocolError::bad_argument(format!(
-            "a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long"
+            "a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} characters long"
         )));
     }
     let password = password.to_owned();
@@ -395,7 +395,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
     let restrictions = parse_rules(command, MAX_TOKEN_RULES)?;
     if restrictions.iter().flatten().any(Rule::allows_pushes) {
         return Err(ProtocolError::bad_argument(
-            "a token cannot be restricted to writing up*; use read=up*, or name one topic",
+            "a token cannot be restricted to writing up*; let it read up*, or name one topic",
         ));
     }
     let label = short_text(command, "label", "a label")?.unwrap_or_default();
@@ -543,7 +543,7 @@ async fn delete_token(call: Arc<OwnedCall>, id: String) -> Result<Reply> {
     let commit = call.change_acl(move |call, cache, changes| {
         let Some(token) = cache.token(&id).cloned() else {
             let id = quote(&id);
-            let message = format!("token {id} does not exist; the access command lists tokens");
+            let message = format!("token {id} does not exist");
             return Err(ProtocolError::bad_argument(message));
         };
         authorize_token_management(call, &token.account)?;

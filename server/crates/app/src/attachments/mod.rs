@@ -174,7 +174,7 @@ impl Attachments {
         target: UploadTarget<'_>,
     ) -> Result<(Attachment, Upload), ProtocolError> {
         if content.len() > MAX_ATTACHMENT_BYTES {
-            let message = format!("a file may have at most {MAX_ATTACHMENT_BYTES} bytes");
+            let message = format!("a file may have at most {} MiB", MAX_ATTACHMENT_BYTES >> 20);
             return Err(ProtocolError::new(Code::TooLarge, message));
         }
         self.check_quota(target.tenant, content.len()).await?;

@@ -542,7 +542,7 @@ impl UpdatePlan {
             || bytes.is_some_and(|bytes| bytes < min_bytes)
         {
             let message =
-                format!("only an admin can set a retention below one day or {min_bytes} bytes");
+                "only an admin can set a retention below one day, or below the default size";
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         Ok(())

@@ -158,7 +158,8 @@ fn is_within_quota(usage: MailboxUsage, sender: Tenant, bytes: usize, capacity: 
 fn over_quota(to: &str) -> ProtocolError {
     let message = format!(
         "{to} is offline, and this exceeds the quota for offline messages \
-         ({MAX_PER_CONVERSATION} messages of {MAX_BYTES} bytes each); publish it to a channel"
+         ({MAX_PER_CONVERSATION} messages of {} KiB each); publish it to a channel",
+        MAX_BYTES >> 10
     );
     ProtocolError::new(Code::TooMany, message)
 }

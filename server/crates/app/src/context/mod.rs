@@ -43,6 +43,7 @@ use hubbub_net::writer::SocketWriter;
 use hubbub_services::{Authorizer, Services};
 use hubbub_shared::Timestamp;
 use hubbub_shared::datetime::{Tense, When};
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::encoding::{Outgoing, Payload};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::{ClientName, Pattern, quote};
@@ -601,10 +602,7 @@ pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
 
 /// Returns the error for a channel that exists on no server.
 pub(super) fn no_such_channel(name: &str) -> ProtocolError {
-    let message = format!(
-        "channel {} does not exist; the channels command lists them",
-        quote(name)
-    );
+    let message = format!("channel {} does not exist", quote(name));
     ProtocolError::new(Code::NoSuchChannel, message)
 }
 
@@ -632,7 +630,8 @@ pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
     let max = hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
     let text = text.trim();
     if text.len() > max {
-        let message = format!("{field} must be at most {max} bytes, not {}", text.len());
+        let excess = text[text.floor_char_boundary(max)..].chars().count();
+        let message = format!("{field} is too long by {}", pluralize(excess, "character"));
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
     Ok(text.to_owned())

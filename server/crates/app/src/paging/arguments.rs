@@ -156,7 +156,7 @@ pub(super) fn person(call: &OwnedCall, name: &str) -> Result<AccountId> {
 
 pub(super) fn no_such_account(name: &str) -> ProtocolError {
     let message = format!(
-        "there is no account named {}; expected a name such as ann from the people command",
+        "there is no account named {}; expected a user name such as ann",
         quote(name)
     );
     ProtocolError::new(Code::NoSuchClient, message)

@@ -329,13 +329,14 @@ fn check_quota(
     let too_many = |message: String| Err(ProtocolError::new(Code::TooMany, message));
     if tenant_bytes + bytes > MAX_SCHEDULED_BYTES_PER_TENANT {
         return too_many(format!(
-            "scheduled messages are limited to {MAX_SCHEDULED_BYTES_PER_TENANT} bytes per account \
-             or address; cancel some or wait"
+            "scheduled messages are limited to {} MiB per account or address; cancel some or wait",
+            MAX_SCHEDULED_BYTES_PER_TENANT >> 20
         ));
     }
     if total_bytes + bytes > MAX_SCHEDULED_BYTES {
         return too_many(format!(
-            "the hub's schedule storage is full (limit: {MAX_SCHEDULED_BYTES} bytes)"
+            "the hub's schedule storage is full (limit: {} MiB)",
+            MAX_SCHEDULED_BYTES >> 20
         ));
     }
     if !tenant.may_hold(tenant_bytes + bytes, total_bytes, MAX_SCHEDULED_BYTES) {

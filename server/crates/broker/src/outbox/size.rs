@@ -61,7 +61,8 @@ fn check_large(parts: [&str; 2], extra_bytes: usize, max: usize) -> Result<(), P
     let bytes = extra_bytes + parts.into_iter().map(escaped_len).sum::<usize>();
     if bytes > max {
         let message = format!(
-            "message too large: {bytes} bytes including headers and escapes, limit is {max}"
+            "message too large: with its headers and escapes, it exceeds the limit of {}",
+            bytesize::ByteSize(max as u64)
         );
         return Err(ProtocolError::new(Code::TooLarge, message));
     }

@@ -178,7 +178,8 @@ impl Probe {
         let sizes = self.headers.iter().map(|it| it.name.len() + it.value.len());
         if self.headers.len() > MAX_HEADERS || sizes.sum::<usize>() > MAX_HEADER_BYTES {
             return Err(Invalid(format!(
-                "a probe has at most {MAX_HEADERS} headers, of {MAX_HEADER_BYTES} bytes in all"
+                "a probe has at most {MAX_HEADERS} headers, of {} KiB in all",
+                MAX_HEADER_BYTES >> 10
             )));
         }
         Ok(())

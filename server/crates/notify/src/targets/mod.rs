@@ -182,7 +182,7 @@ impl Target {
     pub fn parse(text: &str) -> Result<Target, Invalid> {
         if text.len() > MAX_TARGET_BYTES {
             return Err(Invalid(format!(
-                "a target can have at most {MAX_TARGET_BYTES} bytes"
+                "a target can have at most {MAX_TARGET_BYTES} characters"
             )));
         }
 

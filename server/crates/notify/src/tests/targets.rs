@@ -115,14 +115,14 @@ fn fingerprints_identify_the_destination() {
 fn missing_settings_are_named() {
     let sender = Sender::new(SenderConfig::default());
     for (text, option) in [
-        ("mailto:ann@example.org", "provider set mail"),
+        ("mailto:ann@example.org", "provider mail is not set up"),
         ("ntfy-ios", "--base-url"),
-        ("telegram:1", "provider set telegram"),
+        ("telegram:1", "provider telegram is not set up"),
         (
             "pushover:u123456789abcdefghijklmnopqrst",
-            "provider set pushover",
+            "provider pushover is not set up",
         ),
-        ("sms:+12025550142", "provider set twilio"),
+        ("sms:+12025550142", "provider twilio is not set up"),
     ] {
         assert!(
             sender

@@ -247,7 +247,7 @@ impl PrivacyChange {
                 None => "the admins",
             };
             let what = format!("the private channel {channel}");
-            let remedy = "choose another name, or check its members and use private add";
+            let remedy = "choose another name, or check its members and add yours to them";
             return Err(already_owned(&what, owner, remedy));
         }
         if !may_claim {
@@ -384,7 +384,7 @@ impl PrivacyChange {
         let channel = &self.channel;
         let cache = self.call.server.access.cache();
         cache.private_channel(channel).cloned().ok_or_else(|| {
-            let message = format!("{channel} is not private; see private create {channel} NAME…");
+            let message = format!("{channel} is not private, so it has no members to change");
             ProtocolError::new(Code::NoSuchChannel, message)
         })
     }
@@ -410,7 +410,7 @@ impl PrivacyChange {
         } else {
             return Ok(());
         };
-        let message = format!("{message}; delete one and release its name with private off");
+        let message = format!("{message}; delete one, and make it public to release its name");
         Err(ProtocolError::new(Code::TooMany, message))
     }
 

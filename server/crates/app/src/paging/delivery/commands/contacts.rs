@@ -199,7 +199,7 @@ fn topic_target(call: &OwnedCall, topic: &str, options: &str) -> Result<(String,
 }
 
 fn no_such_contact() -> ProtocolError {
-    ProtocolError::bad_argument("no such contact method; the contacts command lists yours")
+    ProtocolError::bad_argument("no such contact method")
 }
 
 fn describe(
@@ -359,7 +359,7 @@ fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
     }
     if destinations::contacts_of(draft.sql, &person)?.len() >= MAX_CONTACTS_PER_PERSON {
         let message = format!(
-            "a person may have at most {MAX_CONTACTS_PER_PERSON} contact methods; delete some with contact delete"
+            "a person may have at most {MAX_CONTACTS_PER_PERSON} contact methods; delete some first"
         );
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
@@ -369,7 +369,7 @@ fn define(draft: &mut Draft<'_>) -> SqlResult<Definition> {
         && draft.table.destinations().filter(is_alike).count() >= MAX_PHONES_PER_PERSON
     {
         let message = format!(
-            "a person may have at most {MAX_PHONES_PER_PERSON} contact methods of the type {}; delete one with contact delete",
+            "a person may have at most {MAX_PHONES_PER_PERSON} contact methods of the type {}; delete one first",
             target.kind()
         );
         return Err(ProtocolError::new(Code::TooMany, message).into());
@@ -422,7 +422,7 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
     {
         let message = format!(
             "an account gets at most {MAX_VERIFICATION_CODES_PER_HOUR} codes per hour, and an address \
-             {MAX_ADDRESS_CODES_PER_HOUR}; ask for one later with contact verify {id}"
+             {MAX_ADDRESS_CODES_PER_HOUR}; ask for one later"
         );
         return Err(ProtocolError::new(Code::RateLimited, message));
     }
@@ -451,7 +451,7 @@ async fn send_code(call: &Arc<OwnedCall>, contact: &Arc<Destination>) -> Result<
         .find(|test| !test.result.accepted && !test.is_inconclusive)
     {
         Some(failure) => Err(ProtocolError::bad_argument(format!(
-            "the code could not be sent: {}; check the address, or try again with contact verify {id}",
+            "the code could not be sent: {}; check the address, or ask for a new code",
             failure.result.response
         ))),
         None => Ok(()),
@@ -475,7 +475,7 @@ fn verify(draft: &mut Draft<'_>) -> SqlResult<Verification> {
         let Some(code) = destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)?
         else {
             return Ok(Verification::WrongCode(format!(
-                "the code has expired or had too many attempts; get a new one with contact verify {id}"
+                "the code has expired or had too many attempts; ask for a new one"
             )));
         };
         if code != entered.replace(' ', "") {
@@ -507,8 +507,7 @@ async fn test(call: &Arc<OwnedCall>, table: &DeliveryTable) -> Result<Reply> {
     };
     contacts.retain(|contact| contact.definition.is_verified);
     if contacts.is_empty() {
-        let message =
-            "there is no verified contact method to test; see contact add and contact verify";
+        let message = "there is no verified contact method to test; add one, and verify it";
         return Err(ProtocolError::bad_argument(message));
     }
 

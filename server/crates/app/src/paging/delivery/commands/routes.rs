@@ -124,7 +124,7 @@ fn describe(
 fn parse_source(text: &str) -> Result<Pattern> {
     if text.starts_with(SubjectKind::Person.prefix()) {
         let message =
-            "a route starts at a channel; to say how a person is reached, use contact add";
+            "a route starts at a channel; a person is reached through their contact methods";
         return Err(ProtocolError::bad_argument(message));
     }
     Pattern::parse(text)
@@ -249,7 +249,7 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
 fn parse_target(call: &OwnedCall, source: &Pattern, text: &str) -> Result<Target> {
     check_route(call, source, text)?;
     if targets::parse(text)?.is_paid() {
-        let message = "calls and text messages only page; add the number with contact add, or to a step of a policy";
+        let message = "calls and text messages only page; add the number as a contact method, or to a step of a policy";
         return Err(ProtocolError::bad_argument(message));
     }
     targets::parse_outside(call, text)
@@ -288,7 +288,7 @@ fn check_not_managed(route: &Destination) -> Result<()> {
 fn check_route(call: &OwnedCall, source: &Pattern, target: &str) -> Result<()> {
     if target.starts_with(SubjectKind::Person.prefix()) {
         return Err(ProtocolError::bad_argument(
-            "a route leads out of the hub; to page a person, use policy set, and for chat, their \
+            "a route leads out of the hub; to page a person, use an escalation policy, and for chat, their \
              notification level",
         ));
     }

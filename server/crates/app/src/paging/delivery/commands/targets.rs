@@ -60,7 +60,7 @@ pub(crate) fn parse(text: &str) -> Result<Target> {
     }
     let target = Target::parse(text).map_err(|error| ProtocolError::bad_argument(error.0))?;
     if target.private_topic().is_some() {
-        let message = "the hub chooses the topic of the ntfy app; add it with contact add ntfy";
+        let message = "the hub chooses the topic of the ntfy app; add a contact method whose target is just ntfy";
         return Err(ProtocolError::bad_argument(message));
     }
     Ok(target)
@@ -83,7 +83,7 @@ pub(crate) fn check(call: &OwnedCall, target: &Target) -> Result<()> {
 pub(crate) fn parse_outside(call: &OwnedCall, text: &str) -> Result<Target> {
     let target = parse(text)?;
     if target.is_device() {
-        let message = "a device belongs to a person; add it with contact add";
+        let message = "a device belongs to a person; add it as their contact method";
         return Err(ProtocolError::bad_argument(message));
     }
     check(call, &target).map(|()| target)

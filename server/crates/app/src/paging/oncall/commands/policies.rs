@@ -154,10 +154,7 @@ fn run_assumed(draft: &mut Draft<'_>) -> SqlResult<()> {
 
 fn find_policy<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Policy> {
     table.policies.get(name).ok_or_else(|| {
-        ProtocolError::bad_argument(format!(
-            "there is no policy named {}; the policies command lists them",
-            quote(name)
-        ))
+        ProtocolError::bad_argument(format!("there is no policy named {}", quote(name)))
     })
 }
 
@@ -422,7 +419,7 @@ async fn test(call: &Arc<OwnedCall>) -> Result<Reply> {
     let used: Vec<_> = used.cloned().collect();
     if used.is_empty() {
         let message =
-            "the policy has no outside target; to test a person, use contact test person=NAME";
+            "the policy has no outside target; to test a person, test their contact methods";
         return Err(ProtocolError::bad_argument(message));
     }
     targets::test(call, used).await

@@ -113,10 +113,7 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
 
 pub(crate) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<&'a Rotation> {
     table.rotation(name).ok_or_else(|| {
-        ProtocolError::bad_argument(format!(
-            "there is no rotation named {}; the rotations command lists them, and rotation set ops ann bob creates one",
-            quote(name)
-        ))
+        ProtocolError::bad_argument(format!("there is no rotation named {}", quote(name)))
     })
 }
 
@@ -261,7 +258,7 @@ fn parse_schedule(
             .collect::<Result<_>>()?,
         _ => {
             return Err(ProtocolError::bad_argument(format!(
-                "a rotation needs 1 to {MAX_ROTATION_ITEMS} people, as in rotation set ops ann bob"
+                "a rotation needs 1 to {MAX_ROTATION_ITEMS} people"
             )));
         }
     };
@@ -382,8 +379,7 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     }
     let limit = draft.share_of(MAX_ROTATION_ITEMS);
     if rotation.overrides(now).count() >= limit {
-        let message =
-            format!("a rotation may have {limit} overrides; remove some with rotation cancel");
+        let message = format!("a rotation may have {limit} overrides; cancel some first");
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
 
