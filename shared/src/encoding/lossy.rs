@@ -3,6 +3,7 @@
 //! It never fails, so that an invalid byte does not cost a notification. The wire protocols and
 //! stored data are strictly UTF-8, and do not use it.
 
+use content_inspector::ContentType;
 use encoding_rs::{UTF_8, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytes;
 use std::borrow::Cow;
@@ -56,10 +57,17 @@ pub fn decode_as(bytes: &[u8], charset: Option<Charset>) -> Cow<'_, str> {
     }
 }
 
-/// Returns `true` if `bytes` are not text: they are not UTF-8, and either start like a PDF or PNG
-/// file or have a NUL in the first KiB without being UTF-16.
+/// Returns `true` if `bytes` are not text, so that [`decode`] would corrupt them. UTF-8 never is.
 pub fn is_binary(bytes: &[u8]) -> bool {
-    content_inspector::inspect(bytes).is_binary() && !is_utf8(bytes)
+    if is_utf8(bytes) {
+        return false;
+    }
+    match content_inspector::inspect(bytes) {
+        // This only means that the first KiB has no NUL, like many small encrypted files. Neither
+        // 8-bit text nor a terminal's output has the first few control characters.
+        ContentType::UTF_8 => bytes.iter().any(|byte| *byte <= 6),
+        content_type => content_type.is_binary(),
+    }
 }
 
 fn is_utf8(bytes: &[u8]) -> bool {
@@ -179,6 +187,12 @@ mod tests {
         let log = ["\u{feff}磁盘 ✗ M".as_bytes(), b"\xfcller"].concat();
         assert_eq!(decode(&log), "磁盘 ✗ Müller");
         assert!(matches!(decode("Tür".as_bytes()), Cow::Borrowed(_)));
+    }
+
+    #[test]
+    fn random_bytes_are_binary_but_terminal_output_is_not() {
+        assert!(is_binary(b"\x8c\x0d\x04\x09\x03\xf2"));
+        assert!(!is_binary(b"M\xfcller \x1b[1m50%\x08\x07\r\n\x1a"));
     }
 
     #[test]
