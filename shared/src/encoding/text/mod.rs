@@ -394,10 +394,6 @@ fn help_rows(help: &HelpReply, rows: &mut RowWriter<'_>) -> String {
     for command in commands {
         rows.help_row(command);
     }
-    // A hub of an earlier release has no topics.
-    if help.topics.is_empty() {
-        return count;
-    }
     rows.row(&format!("topics: {}", help.topics.join(", ")));
     format!("{count}; for more, type help TOPIC, help COMMAND or help all")
 }
