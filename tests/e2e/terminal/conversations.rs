@@ -115,7 +115,7 @@ fn device_keeps_exact_counts_and_pages_through_history() {
 }
 
 #[test]
-fn pattern_replays_its_unread_messages_and_stays_subscribed() {
+fn pattern_loads_its_unread_messages_and_stays_subscribed() {
     let hub = Hub::start();
     let (mut phone, token) = add_account(&hub, "bob", "admin");
     phone.call("conversation add builds.>").ok();
