@@ -3,6 +3,7 @@
 mod channel_args;
 mod cli;
 mod commands;
+mod spec_args;
 mod text_args;
 
 use hubbub_workspace_hack as _;

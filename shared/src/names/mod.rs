@@ -230,6 +230,15 @@ pub fn is_topic(name: &str) -> bool {
     name == "#" || name.contains('/') && !name.starts_with('#') && !name.contains(['*', '>'])
 }
 
+/// Spells a channel or a pattern so that it is not taken for an MQTT topic.
+pub fn literal(channel: &str) -> String {
+    if channel.contains('/') || channel.starts_with('#') {
+        format!("#{channel}")
+    } else {
+        channel.to_owned()
+    }
+}
+
 /// Returns `true` if `channel` is reserved for the hub, such as `$sys…`, `$inbox…` or `$dead…`.
 #[inline]
 pub fn is_system_channel(channel: &str) -> bool {

@@ -9,6 +9,7 @@ use crate::protocol::access::SubjectKind;
 use crate::protocol::delivery::PROVIDER_KINDS;
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::reply::ReplyKind;
+use crate::protocol::spec::{Key, MonitorSpec, Spec};
 use std::borrow::Cow;
 
 /// The syntax of a command argument.
@@ -128,17 +129,16 @@ pub struct CommandSpec {
 }
 
 /// The maximum number of arguments of a command.
-pub const MAX_ARGS: usize = 17;
-
-const _: () = {
+pub const MAX_ARGS: usize = {
+    let mut max = 0;
     let mut index = 0;
     while index < COMMANDS.len() {
-        assert!(
-            COMMANDS[index].args.len() <= MAX_ARGS,
-            "a command has more than MAX_ARGS arguments"
-        );
+        if COMMANDS[index].args.len() > max {
+            max = COMMANDS[index].args.len();
+        }
         index += 1;
     }
+    max
 };
 
 const fn opt(name: &'static str, kind: ArgKind) -> Arg {
@@ -157,6 +157,20 @@ const fn req(name: &'static str, kind: ArgKind) -> Arg {
     }
 }
 
+/// Returns a command's `own` arguments, followed by one for each of a spec's `keys`.
+const fn with_keys<const N: usize>(own: &[Arg], keys: &[Key]) -> [Arg; N] {
+    let mut args = [opt("", Flag); N];
+    let mut index = 0;
+    while index < N {
+        args[index] = match index.checked_sub(own.len()) {
+            Some(key) => opt(keys[key].argument, keys[key].kind),
+            None => own[index],
+        };
+        index += 1;
+    }
+    args
+}
+
 const fn has_flags(args: &[Arg]) -> bool {
     let mut index = 0;
     while index < args.len() {
@@ -170,7 +184,7 @@ const fn has_flags(args: &[Arg]) -> bool {
 
 macro_rules! commands {
     ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
-        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $(+ $flag:ident)* $($encodings:ident)?
+        [$($arg:expr),*] $(+ $spec:ident,)? $required_access:ident $(($kind:ident))? $(+ $flag:ident)* $($encodings:ident)?
        -> $($reply:ident)|+ $(, $semantics:ident)?;)*) => {
         /// Identifies a command in [`COMMANDS`].
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -183,8 +197,8 @@ macro_rules! commands {
             op: Op::$op,
             name: $name,
             aliases: &$aliases,
-            args: &[$($arg),*],
-            has_flags: has_flags(&[$($arg),*]),
+            args: commands!(@args [$($arg),*] $($spec)?),
+            has_flags: has_flags(commands!(@args [$($arg),*] $($spec)?)),
             usage: $usage,
             about: $about,
             required_access: RequiredAccess::$required_access $((SubjectKind::$kind))?,
@@ -194,6 +208,10 @@ macro_rules! commands {
             semantics: commands!(@semantics $($semantics)?),
         }),*];
     };
+    (@args $own:tt) => { &$own };
+    (@args $own:tt $spec:ident) => {
+        &with_keys::<{ $own.len() + $spec::KEYS.len() }>(&$own, $spec::KEYS)
+    };
     (@encodings) => { Encodings::All };
     (@encodings $encodings:ident) => { Encodings::$encodings };
     (@semantics) => { Semantics::Mutating };
@@ -202,9 +220,10 @@ macro_rules! commands {
 
 use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
-// Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], required access,
-// each `CommandFlag` after a `+`, and optionally the only encoding that supports the command. After
-// the arrow come the variants of `Reply`, and the semantics unless they are `Mutating`. A command
+// Each entry is: `Op` variant, name, [aliases], usage, description, [arguments], optionally `+` and
+// a spec whose options are further arguments, required access, each `CommandFlag` after a `+`, and
+// optionally the only encoding that supports the command. After the arrow
+// come the variants of `Reply`, and the semantics unless they are `Mutating`. A command
 // that replies with a sentence has `Text`, or `Done` if only text clients need it.
 //
 // Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
@@ -445,14 +464,10 @@ commands! {
     Monitor "monitor" [] "add|regenerate|delete|forget CHANNEL [OPTION=VALUE…]"
         "open an alert if a job or a device does not report every= so often or at cron= times, if a \
          reading breaks conditions such as expect=\"temp > 2 and temp < 8\", or if the address in \
-         probe= fails; add also takes a pattern, grace=, tz=, warn=, for=, priority=, kind=, \
-         exclude=, header=, insecure=, ping_key= and dry_run=; regenerate replaces the ping URL; \
-         forget drops a device of a pattern"
+         probe= fails; add keeps the options that it omits, and off removes one; regenerate replaces \
+         the ping URL; forget drops a device of a pattern"
         [req("action", Choice(&["add", "regenerate", "delete", "forget"])), req("channel", Word),
-         opt("every", Flag), opt("cron", Flag), opt("tz", Flag), opt("grace", Flag),
-         opt("priority", Flag), opt("kind", Flag), opt("expect", Flag), opt("warn", Flag),
-         opt("for", Flag), opt("exclude", Flag), opt("probe", Flag), opt("header", Flag),
-         opt("insecure", Flag), opt("ping_key", Flag), opt("dry_run", Flag)]
+         opt("dry_run", Flag), opt("replace", JsonOnly)] + MonitorSpec,
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
     Monitors "monitors" ["list monitors"] "[PATTERN]"
         "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"
@@ -787,6 +802,21 @@ impl<'a> Command<'a> {
         }
     }
 
+    /// Like [`Command::words`], but also accepts a number or a Boolean, and splits a text only if
+    /// the argument is [`ArgKind::Words`].
+    pub(crate) fn values(&self, name: &str) -> Result<Vec<Cow<'a, str>>, ProtocolError> {
+        let is_words = |arg: &Arg| arg.name == name && arg.kind == ArgKind::Words;
+        match self.value(name) {
+            Some(Value::Text(text)) if !self.spec.args.iter().any(is_words) => {
+                Ok(vec![text.into()])
+            }
+            Some(Value::Json(raw)) if !raw.starts_with(['"', '[', '{', 'n']) => {
+                Ok(vec![raw.into()])
+            }
+            _ => self.words(name),
+        }
+    }
+
     /// Rejects a `get …` alias that has a value, and a `set …` alias that lacks one. `spelling` is
     /// the command name as the client sent it.
     #[cold]
@@ -829,7 +859,6 @@ mod tests {
     fn command_table_is_consistent() {
         let mut seen = std::collections::HashSet::new();
         for spec in COMMANDS {
-            assert!(spec.args.len() <= MAX_ARGS, "{}", spec.name);
             for name in std::iter::once(&spec.name).chain(spec.aliases) {
                 assert!(seen.insert(*name), "duplicate name: {name}");
                 assert_eq!(

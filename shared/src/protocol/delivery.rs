@@ -2,25 +2,19 @@
 
 use super::error::FaultySetting;
 use super::oncall::Obstacle;
+use super::feedback::Feedback;
+use super::spec::MonitorSpec;
 use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::str::FromStr;
 
 /// The kinds of provider. A hub has at most one of each.
 pub const PROVIDER_KINDS: &[&str] = &["mail", "twilio", "pushover", "telegram"];
 
 /// The source of the route that the server option `--watchdog` manages.
 pub const WATCHDOG_SOURCE: &str = "$sys.watchdog";
-
-/// The default grace period of a monitor in seconds, as at healthchecks.io. A shorter interval limits it.
-pub const DEFAULT_GRACE_S: u64 = 3_600;
-
-/// The default interval of a probe, in seconds.
-pub const DEFAULT_PROBE_EVERY_S: u64 = 60;
-
-/// For how long a probe must fail by default before its alert opens, in seconds.
-pub const DEFAULT_PROBE_FOR_S: u64 = 120;
 
 /// A route: a subscription that the hub serves by sending each message to an outside target.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -550,9 +544,10 @@ pub struct MonitorInfo {
     pub kind: MonitorKind,
     /// The current state.
     pub state: MonitorState,
-    /// A more exact name for `state`, which people should see in its place.
+    /// The options, as `monitor add` takes them. Absent for a device that only patterns cover. A
+    /// probe's headers have only their names, and only admins see its query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub substate: Option<MonitorSubstate>,
+    pub spec: Option<MonitorSpec>,
     /// Why the monitor is not up, in words for people, if a reading or a check is the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -612,16 +607,6 @@ pub struct MonitorInfo {
     pub runs: Vec<RunInfo>,
 }
 
-impl MonitorInfo {
-    /// Returns the name of the state for people: the substate, if there is one.
-    pub fn state_name(&self) -> String {
-        match self.substate {
-            Some(substate) => substate.to_string(),
-            None => self.state.to_string(),
-        }
-    }
-}
-
 /// A condition on the readings of a monitor, with its verdict.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -677,19 +662,6 @@ pub struct ReadingInfo {
     pub data: String,
 }
 
-/// A refinement of [`MonitorState`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum MonitorSubstate {
-    /// `new`, because a condition has had no usable value, or the latest reading had none.
-    NoData,
-    /// `late`, because a fault has not lasted long enough for its alert.
-    Pending,
-    /// `down`, but only with warnings.
-    Warning,
-}
-
 /// What a monitor counts as a sign of life.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
@@ -700,6 +672,21 @@ pub enum MonitorKind {
     Ping,
     /// Also the messages that devices and programs publish to its channel.
     Activity,
+    /// Only the hub's own checks of an address.
+    Probe,
+}
+
+impl FromStr for MonitorKind {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<MonitorKind, Self::Err> {
+        let kinds = [MonitorKind::Ping, MonitorKind::Activity, MonitorKind::Probe];
+        let is_named = |kind: &MonitorKind| kind.to_string().eq_ignore_ascii_case(text);
+        kinds
+            .into_iter()
+            .find(is_named)
+            .ok_or("must be ping or activity")
+    }
 }
 
 /// One run of a monitored job.
@@ -734,21 +721,27 @@ pub enum RunStatus {
     Excused,
 }
 
-/// The state of a monitor.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// The state of a monitor. Those that need more attention come first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum MonitorState {
-    /// No message has arrived, and none is due yet.
-    New,
-    /// The last message arrived in time.
-    Up,
-    /// A job has reported its start, but not its end.
-    Running,
+    /// One of the monitor's alerts is unresolved, and it is no warning.
+    Down,
+    /// Only the alerts of warnings are unresolved.
+    Warning,
+    /// A fault has not lasted long enough for its alert.
+    Pending,
     /// A message is due, and the grace period has not ended.
     Late,
-    /// One of the monitor's alerts is unresolved.
-    Down,
+    /// A condition has had no usable value, or the latest reading had none.
+    NoData,
+    /// No message has arrived, and none is due yet.
+    New,
+    /// A job has reported its start, but not its end.
+    Running,
+    /// The last message arrived in time.
+    Up,
 }
 
 /// The reply to `monitor add`.
@@ -757,7 +750,7 @@ pub enum MonitorState {
 pub struct MonitorReply {
     /// The monitor.
     pub monitor: MonitorInfo,
-    /// Whether the monitor is new. Otherwise, the options of an existing monitor were replaced.
+    /// Whether the monitor is new.
     pub created: bool,
     /// Whether the monitor already had these options and secrets.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -772,18 +765,18 @@ pub struct MonitorReply {
     /// The latest reading, if the monitor has conditions. With `dry_run`, that of a probe's check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reading: Option<ReadingInfo>,
-    /// Why that reading does not count, if it does not.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
     /// The number of targets that the monitor's alert would page now, in all steps of its policy.
     pub targets: u64,
+    /// What was changed and what was kept.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `monitors`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct MonitorsReply {
-    /// The monitors: first those that are down, then the others, each sorted by channel. With
+    /// The monitors: first those with an alert, then the others, each sorted by channel. With
     /// `after`, those whose channels follow it, sorted by channel.
     pub monitors: Vec<MonitorInfo>,
     /// Whether the list was truncated at a limit.
@@ -810,6 +803,5 @@ display_as_json_name!(
     DeliveryState,
     MonitorKind,
     MonitorState,
-    MonitorSubstate,
     RunStatus
 );

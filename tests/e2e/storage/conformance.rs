@@ -263,7 +263,7 @@ fn usage_counters_follow_their_rows(storage: &Storage) {
         for (channel, owner, tenant) in owners {
             channels::put(sql, channel, &charged_to(tenant))?;
             schedules::db::put(sql, timers, channel, "", timer(channel, owner))?;
-            let mut monitor = monitors::db::Monitor::default();
+            let mut monitor = monitors::definition::MonitorDefinition::default();
             channel.clone_into(&mut monitor.channel);
             monitor.tenant = tenant;
             monitors::db::create(sql, &monitor)?;

@@ -262,11 +262,11 @@ impl Fixture {
         names
     }
 
-    /// Returns the substate of a monitor, or else its state.
+    /// Returns the state of a monitor.
     #[track_caller]
     pub(crate) fn monitor_state(&mut self, channel: &str) -> String {
         let monitor = self.monitor(channel);
-        text(monitor.get("substate").unwrap_or(&monitor["state"]))
+        text(&monitor["state"])
     }
 
     /// Returns a channel's monitor, or null.

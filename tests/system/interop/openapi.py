@@ -211,7 +211,7 @@ def alerting():
     assert query("monitors", match="ops")["monitors"][0]["runs"]
     command("monitor", action="delete", channel="ops")
     check = command("monitor", action="add", channel="ops", probe="tcp://127.0.0.1:1", warn=["ms < 100"], dry_run=True)
-    assert check["monitor"]["substate"] == "pending" and "refused" in check["reading"]["data"]
+    assert check["monitor"]["state"] == "pending" and "refused" in check["reading"]["data"]
 
 
 def inbound_webhooks():

@@ -292,15 +292,8 @@ pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String 
     if let Some(reading) = &reply.reading {
         rows.row(&format!("latest reading: {}", reading.data));
     }
-    rows.warning(reply.warning.as_deref());
-    if reply.targets == 0 {
-        rows.row("warning: its alert would page nobody; see oncall");
-    }
-    format!(
-        "{} monitor {}",
-        if reply.created { "added" } else { "updated" },
-        monitor_row(&reply.monitor, rows)
-    )
+    rows.row(&monitor_row(&reply.monitor, rows));
+    rows.feedback(&reply.feedback)
 }
 
 pub(super) fn monitors(list: &MonitorsReply, rows: &mut RowWriter<'_>) -> String {
@@ -343,7 +336,7 @@ fn monitor_row(monitor: &MonitorInfo, rows: &RowWriter<'_>) -> String {
     format!(
         "{} {}{}",
         quoted(&monitor.channel),
-        monitor.state_name(),
+        monitor.state,
         details.concat()
     )
 }

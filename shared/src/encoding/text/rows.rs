@@ -1,6 +1,7 @@
 //! The building blocks of text replies: rows, counts and quoted names.
 
 use crate::encoding::escape::push_escaped;
+use crate::protocol::feedback::Feedback;
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::time::Duration;
@@ -36,6 +37,14 @@ impl RowWriter<'_> {
         self.out.extend_from_slice(b"  ");
         push_escaped(text, self.out);
         self.out.push(b'\n');
+    }
+
+    /// Writes the warnings of a reply, and returns the summary for its `ok` line.
+    pub(super) fn feedback(&mut self, feedback: &Feedback) -> String {
+        for warning in feedback.warnings() {
+            self.warning(Some(&warning.to_string()));
+        }
+        feedback.summary.clone()
     }
 
     pub(super) fn warning(&mut self, warning: Option<&str>) {

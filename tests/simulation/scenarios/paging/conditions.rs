@@ -205,7 +205,7 @@ fn changing_a_condition_resolves_its_alert(world: &World) {
         ["fridge heartbeat", "fridge should-be-below-5"]
     );
 
-    f.run(r#"monitor add fridge expect="< 8""#);
+    f.run(r#"monitor add fridge expect="< 8" every=off"#);
     world.advance(SECOND);
     assert_eq!(f.unresolved(), NOTHING);
     assert_eq!(f.monitor_state("fridge"), "up");

@@ -13,6 +13,7 @@ mod drill;
 mod escalation_clock;
 mod hand_overs;
 mod levels;
+mod monitor_options;
 mod monitors;
 mod news;
 mod patterns;

@@ -233,7 +233,7 @@ fn pattern_starts_from_the_latest_readings(world: &World) {
     f.run("monitor forget z2m/gone");
     world.advance(SECOND);
     f.reading(world, "z2m/gone", "");
-    f.run(r#"monitor add z2m/+ warn="battery > 20" every=1d"#);
+    f.run(r#"monitor add z2m/+ warn="battery > 20" expect=off every=1d"#);
     world.advance(3 * SECOND);
     assert_eq!(f.unresolved(), ["z2m.low battery-should-be-above-20"]);
     assert_eq!(f.monitor("z2m.*")["device_count"], 2);

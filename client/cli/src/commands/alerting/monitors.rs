@@ -1,28 +1,30 @@
 //! `hubbub monitor`: manages the monitors that open an alert when a job or a device does not report
 //! in time, a reading breaks a condition, or an address does not answer.
 
-use super::{parse_duration_argument, parse_interval, time_cell};
+use super::time_cell;
 use crate::commands::lists::print_list;
-use crate::commands::messaging::publish::parse_priority;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, read_if_dash};
-use clap::{ArgGroup, Args, Subcommand};
+use crate::spec_args::SpecArgs;
+use clap::{Args, Subcommand};
 use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorReply, MonitorsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_error};
+use hubbub_console::output::{Output, print_warning};
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_shared::Op;
-use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
+use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::protocol::spec::MonitorSpec;
 use serde::Serialize;
+use serde_json::json;
 
 const PING_COMMAND: &str = "curl -fsS -m 30 --retry 7 --retry-all-errors -o /dev/null PING_URL/$?";
 
 #[derive(Debug, Subcommand, Serialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum MonitorCommand {
-    /// Add a monitor, or replace all options of an existing one
+    /// Add a monitor, or change the given options of an existing one
     Add(Box<AddMonitorArgs>),
     /// List monitors
     List(MonitorsArgs),
@@ -47,7 +49,10 @@ pub(crate) enum MonitorCommand {
 }
 
 #[derive(Debug, Args, Serialize)]
-#[command(group(ArgGroup::new("check").required(true).multiple(true)))]
+#[command(
+    mut_arg("every", |every| every.conflicts_with_all(["cron", "tz"])),
+    mut_arg("ping_key", |key| key.allow_hyphen_values(true))
+)]
 #[command(after_help = "\
 Examples:
   hubbub monitor add backups.db --every 1d --grace 1h
@@ -58,74 +63,22 @@ Examples:
   hubbub monitor add web.shop --probe https://shop.example.org
 
 A missed deadline, a reported failure, a bad reading or a failed check opens an alert in the \
-channel. It resolves when all is well again.")]
+channel. It resolves when all is well again.
+
+An existing monitor keeps the options that you leave out. The value off removes one, as in \
+--warn off. --ping-key - reads the key from standard input.")]
 pub(crate) struct AddMonitorArgs {
     /// Channel name, MQTT topic or pattern
     // The hub translates this one itself: a topic changes the default kind, and a URL is more likely
     // a site to be watched than a hub.
     #[arg(value_name = "CHANNEL|TOPIC")]
     channel: String,
-    /// Count only pings, or also messages from devices and programs [default: ping, or
-    /// activity for an MQTT topic and with conditions]
-    #[arg(long, value_parser = ["ping", "activity"])]
-    kind: Option<String>,
-    /// Expect a message at this interval, or probe at it [default for a probe: 1m]
-    #[arg(long, value_name = "DURATION", value_parser = parse_interval, group = "check")]
-    every: Option<String>,
-    /// Expect a message at the times of this cron expression
-    #[arg(
-        long,
-        value_name = "EXPRESSION",
-        group = "check",
-        conflicts_with = "every"
-    )]
-    cron: Option<String>,
-    /// Time zone of --cron, such as Europe/Berlin [default: the server's]
-    #[arg(long, value_name = "ZONE", conflicts_with = "every")]
-    tz: Option<String>,
-    /// How late a message may be
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration_argument)]
-    grace: Option<String>,
-    /// A condition for each reading, such as '< -15' or 'battery > 15', with ==, !=, <, <=, >, >= or
-    /// contains. Can be repeated
-    #[arg(long, value_name = "CONDITION", group = "check")]
-    expect: Vec<String>,
-    /// Like --expect, with an alert of default priority
-    #[arg(long, value_name = "CONDITION", group = "check")]
-    warn: Vec<String>,
-    /// How long a fault must last before its alert opens [default: 0s, or 2m for a probe]
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_tolerance)]
-    #[serde(rename = "for")]
-    tolerance: Option<String>,
-    /// A device that the pattern does not cover. Can be repeated
-    #[arg(long, value_name = "DEVICE")]
-    exclude: Vec<String>,
-    /// Check this http, https, tcp, tls or ping address (admins only)
-    #[arg(long, value_name = "URL", group = "check")]
-    probe: Option<String>,
-    /// Send this secret header with the probe. A name alone keeps its value. Can be repeated
-    #[arg(long, value_name = "NAME: VALUE", requires = "probe")]
-    header: Vec<String>,
-    /// Accept any certificate from the probed address, even an expired one
-    #[arg(long, requires = "probe")]
-    insecure: bool,
-    /// Put this secret in the ping URL, such as a UUID of Healthchecks, or - to read it from standard
-    /// input (admins only)
-    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
-    ping_key: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    spec: SpecArgs<MonitorSpec>,
     /// Only show the verdict on the latest reading, or on one check
     #[arg(long)]
     dry_run: bool,
-    /// Priority of the alert: min, low, default, high or max [default: high]
-    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
-    priority: Option<String>,
-}
-
-fn parse_tolerance(text: &str) -> Result<String, String> {
-    match text {
-        "0" | "0s" | "0m" => Ok("0s".to_owned()),
-        _ => parse_duration_argument(text),
-    }
 }
 
 #[derive(Debug, Args, Serialize)]
@@ -143,7 +96,9 @@ pub(crate) struct MonitorsArgs {
 /// Runs `hubbub monitor`.
 pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> Result<(), Failure> {
     if let MonitorCommand::Add(args) = &mut command {
-        args.ping_key = read_if_dash(args.ping_key.take(), "Ping key")?;
+        for key in args.spec.values_mut("ping_key") {
+            *key = read_if_dash(Some(key.clone()), "Ping key")?.unwrap_or_default();
+        }
     }
     let token_use = match command {
         MonitorCommand::List(_) => TokenUse::User,
@@ -160,8 +115,31 @@ pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> R
             let message = format!("forgot {channel} until it reports again");
             hub.confirm(Op::Monitor, &command, &message).await
         }
-        MonitorCommand::Add(_) | MonitorCommand::Regenerate { .. } => put(hub, &command).await,
+        MonitorCommand::Add(args) => {
+            require_check(&hub, args).await?;
+            hub.print(Op::Monitor, &command, print_monitor).await
+        }
+        MonitorCommand::Regenerate { .. } => hub.print(Op::Monitor, &command, print_monitor).await,
     }
+}
+
+/// Fails if `args` would create a monitor without saying what it checks, as after a typo in the name
+/// of an existing one.
+async fn require_check(hub: &Runner<'_>, args: &AddMonitorArgs) -> Result<(), Failure> {
+    let checks = ["every", "cron", "expect", "warn", "probe"];
+    if checks.iter().any(|check| args.spec.has(check)) {
+        return Ok(());
+    }
+    let params = json!({ "action": "add", "channel": args.channel, "dry_run": "validate" });
+    let reply: MonitorReply = hub.call(Op::Monitor, params).await?;
+    if reply.created {
+        return Err(Failure::usage(format!(
+            "{} has no monitor yet, and a new one needs one of --{}",
+            reply.monitor.channel,
+            checks.join(", --")
+        )));
+    }
+    Ok(())
 }
 
 fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure> {
@@ -173,7 +151,7 @@ fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure>
     }
     let mut table = Table::new(&rows)
         .left("CHANNEL", |(name, _)| name)
-        .left("STATE", |(_, monitor)| monitor.state_name())
+        .left("STATE", |(_, monitor)| monitor.state)
         .left("KIND", |(_, monitor)| kind_name(monitor))
         .left("SCHEDULE", |(_, monitor)| or_dash(schedule(monitor)))
         .right("GRACE", |(_, monitor)| or_dash(grace(monitor)))
@@ -199,37 +177,17 @@ fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure>
     Ok(())
 }
 
-/// Runs the `monitor` command, and prints the monitor with its verdict or its ping URL.
-async fn put(hub: Runner<'_>, command: &MonitorCommand) -> Result<(), Failure> {
-    hub.print(Op::Monitor, command, |reply: &MonitorReply, out| {
-        let monitor = &reply.monitor;
-        let channel = &monitor.channel;
-        out.line(&match command {
-            MonitorCommand::Add(args) if args.dry_run => "dry run: nothing was changed".to_owned(),
-            MonitorCommand::Add(_) if reply.created => format!("added the monitor of {channel}"),
-            MonitorCommand::Add(_) if monitor.kind == MonitorKind::Ping => format!(
-                "updated the monitor of {channel}; another job needs its own, such as {channel}.second"
-            ),
-            MonitorCommand::Add(_) => format!("replaced all options of the monitor of {channel}"),
-            _ if reply.ping_url.is_empty() => format!("you now own the monitor of {channel}"),
-            _ => format!("replaced the ping URL of {channel}; the old one no longer works"),
-        })?;
-
-        out.text(&key_values(&details(reply), out.style))?;
-        if reply.ping_url.contains("/v1/ping/TOKEN/") && monitor.conditions.is_empty() {
-            out.line("In the ping URL, replace TOKEN with your token.")?;
-        }
-
-        if reply.targets == 0 {
-            out.flush()?;
-            print_error(&format!(
-                "warning: its alert would page nobody; see hubbub oncall {}",
-                escape_text(&monitor.channel)
-            ));
-        }
-        Ok(())
-    })
-    .await
+/// Prints a monitor with its verdict or its ping URL.
+fn print_monitor(reply: &MonitorReply, out: &mut Output) -> Result<(), Failure> {
+    out.line(&reply.feedback.summary)?;
+    out.text(&key_values(&details(reply), out.style))?;
+    if reply.ping_url.contains("/v1/ping/TOKEN/") && reply.monitor.conditions.is_empty() {
+        out.line("In the ping URL, replace TOKEN with your token.")?;
+    }
+    for warning in reply.feedback.warnings() {
+        print_warning(out, Some(&warning.to_string()))?;
+    }
+    Ok(())
 }
 
 /// Returns the lines that describe a monitor that was added.
@@ -238,9 +196,7 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
     let kind = match (&monitor.probe, monitor.kind) {
         (Some(probe), _) => format!("probe of {}", probe.address),
         (None, MonitorKind::Ping) => format!("ping, as in YOUR_COMMAND; {PING_COMMAND}"),
-        (None, MonitorKind::Activity) => {
-            "activity: messages from devices and programs count".to_owned()
-        }
+        (None, _) => "activity: messages from devices and programs count".to_owned(),
     };
     let mut lines = vec![
         ("kind", Some(kind)),
@@ -282,7 +238,6 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
         lines.push(("device", line));
     }
     lines.push(("details", monitor.problem.clone()));
-    lines.push(("note", reply.warning.clone()));
     // A device with conditions publishes its readings, and needs no ping URL.
     if !reply.ping_url.is_empty() && monitor.conditions.iter().all(|it| it.pattern.is_some()) {
         lines.push(("ping URL", Some(reply.ping_url.clone())));
@@ -291,11 +246,9 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
 }
 
 fn kind_name(monitor: &MonitorInfo) -> String {
-    match (monitor.device_count, &monitor.probe) {
-        (Some(1), _) => "1 device".to_owned(),
-        (Some(count), _) => format!("{count} devices"),
-        (None, Some(_)) => "probe".to_owned(),
-        (None, None) => monitor.kind.to_string(),
+    match monitor.device_count {
+        Some(count) => pluralize(count, "device"),
+        None => monitor.kind.to_string(),
     }
 }
 

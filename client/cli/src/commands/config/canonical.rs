@@ -6,19 +6,15 @@
 use super::entry::{Entry, Kind, Secret};
 use super::variables::name_for;
 use crate::commands::alerting::priority_name;
-use hubbub_client::delivery::{Conditions, MonitorInfo, MonitorKind, RouteInfo, SilenceInfo};
+use hubbub_client::delivery::{Conditions, MonitorInfo, RouteInfo, SilenceInfo};
 use hubbub_client::oncall::{PolicyInfo, RotationInfo};
 use hubbub_client::reply::TokenInfo;
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::encoding::text::oncall::format_shift_length;
-use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::names::fold_case;
+use hubbub_shared::names::{fold_case, literal};
 use hubbub_shared::protocol::access::Rule;
-use hubbub_shared::protocol::delivery::{
-    DEFAULT_GRACE_S, DEFAULT_PROBE_EVERY_S, DEFAULT_PROBE_FOR_S,
-};
 use hubbub_shared::protocol::oncall::DEFAULT_SHIFT_S;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -28,15 +24,6 @@ const MASK: &str = "…";
 
 /// The hand-over of a weekly rotation without hours, unless it has another.
 const HAND_OVER: &str = "Mon 09:00";
-
-/// Spells a channel or a pattern so that it is not taken for an MQTT topic.
-pub(super) fn literal(channel: &str) -> String {
-    if channel.contains('/') || channel.starts_with('#') {
-        format!("#{channel}")
-    } else {
-        channel.to_owned()
-    }
-}
 
 /// Returns `value` unless it is the `default`.
 fn unless<T: PartialEq>(default: T, value: T) -> Option<T> {
@@ -199,62 +186,21 @@ pub(super) fn route(route: &RouteInfo) -> Entry {
 
 pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
     let channel = &*monitor.channel;
-    let mut entry = Entry::new(Kind::Monitor, &literal(channel));
-    for (key, is_warning) in [("expect", false), ("warn", true)] {
-        let own = monitor.conditions.iter().filter(|it| it.pattern.is_none());
-        let matching = own.filter(|it| it.is_warning == is_warning);
-        entry.set(key, Vec::from_iter(matching.map(|it| &*it.condition)));
+    let spec = monitor.spec.clone().unwrap_or_default();
+    let mut entry = Entry::with_spec(Kind::Monitor, &literal(channel), &spec);
+    if let Some((public, query)) = spec.probe.as_ref().and_then(|probe| probe.split_once('?')) {
+        let query = entry.add_named_secret(&["probe", channel, "query"], query);
+        entry.set("probe", format!("{public}?{query}"));
     }
-    let exclusions = monitor.exclude.iter().map(|it| literal(it));
-    entry.set("exclude", Vec::from_iter(exclusions));
-    let priority = unless(DEFAULT_ALERT_PRIORITY, monitor.priority);
-    entry.set("priority", priority.map(priority_name));
+    let mut headers = Vec::new();
+    for name in &spec.header {
+        let value = entry.add_named_secret(&["probe", channel, name], "");
+        headers.push(format!("{name}: {value}"));
+    }
+    entry.set("header", headers);
 
-    let for_s = monitor.for_s.unwrap_or(0);
-    if let Some(probe) = &monitor.probe {
-        let address = match probe.address.split_once('?') {
-            Some((public, query)) => {
-                let query = entry.add_named_secret(&["probe", channel, "query"], query);
-                format!("{public}?{query}")
-            }
-            None => probe.address.clone(),
-        };
-        entry.set("probe", address);
-        let mut headers = Vec::new();
-        for name in &probe.headers {
-            let value = entry.add_named_secret(&["probe", channel, name], "");
-            headers.push(format!("{name}: {value}"));
-        }
-        entry.set("header", headers);
-        entry.set("insecure", probe.insecure);
-        let every_s = unless(Some(DEFAULT_PROBE_EVERY_S), monitor.every_s).flatten();
-        entry.set("every", every_s.map(format_seconds));
-        entry.set(
-            "for",
-            unless(DEFAULT_PROBE_FOR_S, for_s).map(format_seconds),
-        );
-        return entry;
-    }
-
-    entry.set("for", unless(0, for_s).map(format_seconds));
-    if !monitor.inherits_schedule && monitor.grace_s > 0 {
-        entry.set("every", monitor.every_s.map(format_seconds));
-        entry.set("cron", monitor.cron.clone());
-        entry.set("tz", monitor.tz.clone());
-        let default_grace_s = monitor
-            .every_s
-            .unwrap_or(DEFAULT_GRACE_S)
-            .min(DEFAULT_GRACE_S);
-        entry.set(
-            "grace",
-            unless(default_grace_s, monitor.grace_s).map(format_seconds),
-        );
-    }
-    if !takes_readings(&entry) {
-        let kind = unless(MonitorKind::Ping, monitor.kind);
-        entry.set("kind", kind.map(|kind| kind.to_string()));
-    }
-    if !is_pattern(&entry) {
+    let is_pattern = monitor.device_count.is_some();
+    if spec.probe.is_none() && !is_pattern {
         let key = entry.add_named_secret(&["ping", channel], "");
         entry.set("ping-key", key);
     }
@@ -264,15 +210,4 @@ pub(super) fn monitor(monitor: &MonitorInfo) -> Entry {
 /// Returns the variable that an export gives the ping key of a channel's monitor.
 pub(super) fn ping_variable(channel: &str) -> String {
     name_for(&["ping", channel])
-}
-
-/// Returns `true` if a monitor has conditions, a probe or a pattern, which implies its kind.
-pub(super) fn takes_readings(monitor: &Entry) -> bool {
-    let has_values = |key| !monitor.list(key).is_empty();
-    ["expect", "warn", "probe"].into_iter().any(has_values) || is_pattern(monitor)
-}
-
-fn is_pattern(monitor: &Entry) -> bool {
-    let mut tokens = monitor.name().trim_start_matches('#').split('.');
-    tokens.any(|token| matches!(token, "*" | ">"))
 }

@@ -2,6 +2,7 @@
 
 use hubbub_shared::clock;
 use hubbub_shared::names::fold_case;
+use hubbub_shared::protocol::spec::{Key, MonitorSpec, Shape, Spec};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use strum::{Display, EnumString, VariantNames};
@@ -22,148 +23,79 @@ pub(super) enum Kind {
     Monitor,
 }
 
-/// The type of a key's value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shape {
-    Text,
-    List,
-    Switch,
-}
-
-/// A key of a table. Its name is that of an option of `hubbub`.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Key {
-    pub name: &'static str,
-    /// The name of the argument in the hub's protocol.
-    pub argument: &'static str,
-    pub shape: Shape,
-    pub is_required: bool,
-    /// Whether `${VARIABLE}` is replaced in the value.
-    pub is_secret: bool,
-    /// Whether the value has channels or patterns, for which the hub takes no MQTT topics.
-    pub is_channel: bool,
-}
-
-const fn key(name: &'static str, shape: Shape) -> Key {
-    Key {
-        name,
-        argument: name,
-        shape,
-        is_required: false,
-        is_secret: false,
-        is_channel: false,
-    }
-}
-
-const fn text(name: &'static str) -> Key {
-    key(name, Shape::Text)
-}
-
-const fn list(name: &'static str) -> Key {
-    key(name, Shape::List)
-}
-
-impl Key {
-    const fn sent_as(mut self, argument: &'static str) -> Key {
-        self.argument = argument;
-        self
-    }
-
-    const fn required(mut self) -> Key {
-        self.is_required = true;
-        self
-    }
-
-    const fn secret(mut self) -> Key {
-        self.is_secret = true;
-        self
-    }
-
-    const fn channel(mut self) -> Key {
-        self.is_channel = true;
-        self
-    }
-}
-
-const PROGRAM: &[Key] = &[text("name").required(), list("can"), text("token").secret()];
-const ACCESS: &[Key] = &[text("who").required(), list("can").required()];
+const PROGRAM: &[Key] = &[
+    Key::text("name").required(),
+    Key::list("can"),
+    Key::text("token").secret(),
+];
+const ACCESS: &[Key] = &[Key::text("who").required(), Key::list("can").required()];
 const TOKEN: &[Key] = &[
-    text("account").sent_as("of").required(),
-    text("label"),
-    list("can"),
-    text("expires"),
-    text("secret").required().secret(),
+    Key::text("of").named("account").required(),
+    Key::text("label"),
+    Key::list("can"),
+    Key::text("expires"),
+    Key::text("secret").required().secret(),
 ];
 const CHANNEL: &[Key] = &[
-    text("name").sent_as("channel").required().channel(),
-    text("topic"),
-    text("keep"),
-    list("members"),
+    Key::text("channel").named("name").required().channel(),
+    Key::text("topic"),
+    Key::text("keep"),
+    Key::list("members"),
 ];
 const ROTATION: &[Key] = &[
-    text("name").required(),
-    list("people").required(),
-    text("every"),
-    text("from"),
-    text("hours"),
-    text("tz"),
-    text("start"),
+    Key::text("name").required(),
+    Key::list("people").required(),
+    Key::text("every"),
+    Key::text("from"),
+    Key::text("hours"),
+    Key::text("tz"),
+    Key::text("start"),
 ];
 const POLICY: &[Key] = &[
-    text("name").required(),
-    list("channels").channel(),
-    text("priority"),
-    text("hours"),
-    text("tz"),
-    list("step").sent_as("steps").required().secret(),
-    text("repeat"),
-    text("ack-timeout").sent_as("ack_timeout"),
+    Key::text("name").required(),
+    Key::list("channels").channel(),
+    Key::text("priority"),
+    Key::text("hours"),
+    Key::text("tz"),
+    Key::list("steps").named("step").required().secret(),
+    Key::text("repeat"),
+    Key::text("ack_timeout").named("ack-timeout"),
 ];
 const SILENCE: &[Key] = &[
-    text("channel").required().channel(),
-    text("hours").required(),
-    text("tz"),
-    text("reason"),
+    Key::text("channel").required().channel(),
+    Key::text("hours").required(),
+    Key::text("tz"),
+    Key::text("reason"),
 ];
 const ROUTE: &[Key] = &[
-    text("source").required().channel(),
-    text("target").required().secret(),
-    text("priority"),
-    text("hours"),
-    text("tz"),
+    Key::text("source").required().channel(),
+    Key::text("target").required().secret(),
+    Key::text("priority"),
+    Key::text("hours"),
+    Key::text("tz"),
 ];
-const MONITOR: &[Key] = &[
-    text("channel").required(),
-    text("kind"),
-    text("probe").secret(),
-    list("header").secret(),
-    key("insecure", Shape::Switch),
-    text("every"),
-    text("cron"),
-    text("tz"),
-    text("grace"),
-    list("expect"),
-    list("warn"),
-    text("for"),
-    list("exclude"),
-    text("priority"),
-    text("ping-key").sent_as("ping_key").secret(),
-];
+const MONITOR: &[Key] = &[Key::text("channel").required()];
 
 impl Kind {
-    /// Returns the keys in the order of an export. The first one names an entry.
-    pub(super) fn keys(self) -> &'static [Key] {
-        match self {
-            Kind::Program => PROGRAM,
-            Kind::Access => ACCESS,
-            Kind::Token => TOKEN,
-            Kind::Channel => CHANNEL,
-            Kind::Rotation => ROTATION,
-            Kind::Policy => POLICY,
-            Kind::Silence => SILENCE,
-            Kind::Route => ROUTE,
-            Kind::Monitor => MONITOR,
-        }
+    /// Returns the keys in the order of an export.
+    pub(super) fn keys(self) -> impl Iterator<Item = &'static Key> + Clone {
+        let (own, spec): (_, &[Key]) = match self {
+            Kind::Program => (PROGRAM, &[]),
+            Kind::Access => (ACCESS, &[]),
+            Kind::Token => (TOKEN, &[]),
+            Kind::Channel => (CHANNEL, &[]),
+            Kind::Rotation => (ROTATION, &[]),
+            Kind::Policy => (POLICY, &[]),
+            Kind::Silence => (SILENCE, &[]),
+            Kind::Route => (ROUTE, &[]),
+            Kind::Monitor => (MONITOR, MonitorSpec::KEYS),
+        };
+        own.iter().chain(spec)
+    }
+
+    /// Returns the name of the first key, which names an entry.
+    pub(super) fn name_key(self) -> &'static str {
+        self.keys().next().expect("a table has a key").name
     }
 }
 
@@ -217,11 +149,25 @@ impl Entry {
         };
         Entry {
             kind,
-            options: Options::from([(kind.keys()[0].name, name.into())]),
+            options: Options::from([(kind.name_key(), name.into())]),
             id,
             secrets: Vec::new(),
             offsets: BTreeMap::new(),
         }
+    }
+
+    /// Like [`Entry::new`], with the options of `spec`.
+    pub(super) fn with_spec<S: Spec>(kind: Kind, name: &str, spec: &S) -> Entry {
+        let mut entry = Entry::new(kind, name);
+        for key in S::KEYS {
+            let mut values = spec.get(key);
+            match key.shape {
+                Shape::Text => entry.set(key.name, values.pop()),
+                Shape::List => entry.set(key.name, values),
+                Shape::Switch => entry.set(key.name, !values.is_empty()),
+            }
+        }
+        entry
     }
 
     /// Sets a key, unless the value is `None`, `false` or empty.
@@ -235,7 +181,7 @@ impl Entry {
 
     /// Returns the value of the first key.
     pub(super) fn name(&self) -> &str {
-        self.text(self.kind.keys()[0].name).unwrap_or_default()
+        self.text(self.kind.name_key()).unwrap_or_default()
     }
 
     pub(super) fn has(&self, key: &str) -> bool {
@@ -263,13 +209,13 @@ impl Entry {
 
     /// Returns the texts that can have variables.
     pub(super) fn secret_texts(&self) -> impl Iterator<Item = &str> {
-        let keys = self.kind.keys().iter().filter(|key| key.is_secret);
+        let keys = self.kind.keys().filter(|key| key.is_secret);
         keys.flat_map(|key| self.list(key.name))
     }
 
     /// Returns `true` if two entries differ at most in the value of `key`.
     pub(super) fn equals_except(&self, key: &str, other: &Entry) -> bool {
-        let mut keys = self.kind.keys().iter().filter(|it| it.name != key);
+        let mut keys = self.kind.keys().filter(|it| it.name != key);
         self.kind == other.kind
             && keys.all(|it| self.options.get(it.name) == other.options.get(it.name))
     }
@@ -362,7 +308,7 @@ mod tests {
         for (op, kind, others) in commands {
             for name in op.spec().args.iter().map(|arg| arg.name) {
                 assert!(
-                    kind.keys().iter().any(|key| key.argument == name)
+                    kind.keys().any(|key| key.argument == name)
                         || MODES.contains(&name)
                         || others.contains(&name),
                     "give [[{kind}]] a key for the argument {name} of {op:?}, and export it"

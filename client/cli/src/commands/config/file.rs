@@ -1,13 +1,17 @@
 //! Reads and writes the TOML file.
 
-use super::entry::{Entry, Key, Kind, Options, Shape};
+use super::entry::{Entry, Kind, Options};
 use super::variables;
 use hubbub_shared::config_file;
 use hubbub_shared::names::{closest_match, is_topic, quote};
+use hubbub_shared::protocol::spec::{Key, Shape};
 use serde_json::Value;
 use strum::VariantNames;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+
+/// The number of mistakes after which the rest of the file is not checked.
+pub(super) const MAX_MISTAKES: usize = 20;
 
 /// Something that is wrong with the file.
 #[derive(Debug)]
@@ -46,6 +50,9 @@ pub(super) fn parse(text: &str, mistakes: &mut Vec<Mistake>) -> Vec<Entry> {
 
     let mut entries = Vec::new();
     for (name, value) in &document {
+        if mistakes.len() >= MAX_MISTAKES {
+            break;
+        }
         let offset = name.span().start;
         let name = name.get_ref();
         let Ok(kind) = name.parse::<Kind>() else {
@@ -55,12 +62,15 @@ pub(super) fn parse(text: &str, mistakes: &mut Vec<Mistake>) -> Vec<Entry> {
             continue;
         };
         let DeValue::Array(tables) = value.get_ref() else {
-            let first = kind.keys()[0].name;
+            let first = kind.name_key();
             let message = format!("begin each {name} with [[{name}]], followed by {first} = \"…\"");
             mistakes.push(Mistake { offset, message });
             continue;
         };
         for table in tables {
+            if mistakes.len() >= MAX_MISTAKES {
+                break;
+            }
             match parse_table(kind, table) {
                 Ok(entry) => entries.extend(split(entry)),
                 Err(mistake) => mistakes.push(mistake),
@@ -81,8 +91,8 @@ fn parse_table(kind: Kind, table: &Spanned<DeValue<'_>>) -> Result<Entry, Mistak
     for (name, value) in table.get_ref().as_table().into_iter().flatten() {
         let offset = name.span().start;
         let name = name.get_ref();
-        let Some(key) = kind.keys().iter().find(|key| key.name == name) else {
-            let hint = suggest(name, &Vec::from_iter(kind.keys().iter().map(|it| it.name)));
+        let Some(key) = kind.keys().find(|key| key.name == name) else {
+            let hint = suggest(name, &Vec::from_iter(kind.keys().map(|it| it.name)));
             let message = format!("[[{kind}]] has no key {}; {hint}", quote(name));
             return Err(Mistake { offset, message });
         };
@@ -92,7 +102,7 @@ fn parse_table(kind: Kind, table: &Spanned<DeValue<'_>>) -> Result<Entry, Mistak
         entry.offsets.insert(key.name, offset);
     }
 
-    let mut required = kind.keys().iter().filter(|key| key.is_required);
+    let mut required = kind.keys().filter(|key| key.is_required);
     match required.find(|key| !entry.has(key.name)) {
         Some(missing) => Err(Mistake {
             offset: table.span().start,
@@ -133,6 +143,7 @@ fn parse_text(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
              \"#{text}\""
         ));
     }
+    (key.check)(&text).map_err(|expected| format!("{} {expected}", key.name))?;
     Ok(text)
 }
 

@@ -12,7 +12,7 @@ mod plan;
 mod progress;
 mod variables;
 
-use self::file::Mistake;
+use self::file::{MAX_MISTAKES, Mistake};
 use self::hub::Snapshot;
 use self::plan::{Action, Plan};
 use self::progress::Progress;
@@ -125,10 +125,13 @@ async fn compare(globals: &Globals, client: &Client, args: &FileArgs) -> Result<
     if !mistakes.is_empty() {
         mistakes.sort_by_key(|mistake| mistake.offset);
         let mut report = String::new();
-        for Mistake { offset, message } in mistakes {
-            let (line, _) = config_file::position(&text, offset);
-            let message = plan.variables.redact(&message);
+        for Mistake { offset, message } in &mistakes {
+            let (line, _) = config_file::position(&text, *offset);
+            let message = plan.variables.redact(message);
             report += &(escape_text(&format!("{name}:{line}: {message}")) + "\n");
+        }
+        if mistakes.len() >= MAX_MISTAKES {
+            report += "the rest of the file was not checked\n";
         }
         return Err(Failure::usage(report + "nothing was changed"));
     }

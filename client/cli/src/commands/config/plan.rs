@@ -3,7 +3,7 @@
 use super::canonical::is_implicit;
 use super::check::{CheckError, Checked, Checker, Generated};
 use super::entry::{Entry, Kind};
-use super::file::{Mistake, format_options};
+use super::file::{MAX_MISTAKES, Mistake, format_options};
 use super::hub::{Call, Snapshot};
 use super::progress::Progress;
 use super::variables::Variables;
@@ -17,9 +17,6 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-
-/// The number of mistakes after which the rest of the file is not checked.
-const MAX_MISTAKES: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -7,7 +7,7 @@ use super::db::acl::channel_owner;
 use crate::context::{Caller, OwnedCall, Result, Server, SqlResult};
 use crate::history::page::latest_cached;
 use crate::history::{LATEST, LatestQuery};
-use crate::paging::monitors::db::Monitor;
+use crate::paging::monitors::definition::MonitorDefinition;
 use crate::paging::{monitors, silences};
 use hubbub_auth::{AccessControl, digest};
 use hubbub_broker::groups::GroupKey;
@@ -145,7 +145,7 @@ pub(crate) fn check_takeover(
             return Err(already_owned(&what, &silence.author, &remedy).into());
         }
     }
-    if let Some(monitor) = monitors::db::get(sql, name)? {
+    if let Some(monitor) = monitors::db::definition(sql, name)? {
         check_reuse(access, login, &monitor)?;
     }
     Ok(())
@@ -156,7 +156,7 @@ pub(crate) fn check_takeover(
 pub(crate) fn check_reuse(
     access: &AccessControl,
     login: Option<&Login>,
-    existing: &Monitor,
+    existing: &MonitorDefinition,
 ) -> Result<()> {
     let owner = existing.owner.clone().unwrap_or(Principal::Anonymous);
     if !outranks(access, login, &owner) {

@@ -227,7 +227,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
 fn describe_paging(sql: &mut dyn Sql, channel: &str) -> SqlResult<Option<String>> {
     const MAX_KEYS: usize = 10;
     let mut parts = Vec::new();
-    if monitors::db::get(sql, channel)?.is_some() {
+    if monitors::db::definition(sql, channel)?.is_some() {
         parts.push("its monitor".to_owned());
     }
 
@@ -382,7 +382,8 @@ impl UpdatePlan {
         let metadata = self.updated_metadata(stored, is_started, is_private)?;
         if metadata.retention.is_none()
             && stored.metadata.retention.is_some()
-            && monitors::db::get(sql, &stored.name)?.is_some_and(|it| !it.counts_activity)
+            && monitors::db::definition(sql, &stored.name)?
+                .is_some_and(|monitor| monitor.source.is_job())
         {
             let message = format!(
                 "{} must stay durable while it has a monitor; delete the monitor first",

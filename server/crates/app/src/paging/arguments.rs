@@ -13,6 +13,7 @@ use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
 use hubbub_shared::zone::ClientZone;
+use hubbub_shared::protocol::spec::Seconds;
 use hubbub_shared::{Timestamp, duration};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -25,6 +26,17 @@ pub(super) fn seconds(command: &Command<'_>, name: &str, min: Duration) -> Resul
     let text = command.text(name)?;
     text.map(|text| parse_seconds(name, &text, min..=MAX_ALERT_TIME))
         .transpose()
+}
+
+/// Returns the seconds of an optional duration, which must be within `range`. The error calls it
+/// `name`.
+pub(super) fn seconds_within(
+    name: &str,
+    value: Option<Seconds>,
+    range: RangeInclusive<Duration>,
+) -> Result<Option<u64>> {
+    let parse = |Seconds(seconds)| parse_seconds(name, &format_seconds(seconds), range);
+    value.map(parse).transpose()
 }
 
 /// Parses a duration within `range` into whole seconds. The error calls it `name`.

@@ -147,7 +147,7 @@ fn shared_secrets(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
     let destinations = draft.table.destinations();
     secrets.extend(destinations.filter_map(|it| describe_secret_target(it)));
     for monitor in monitors::db::with_criteria(draft.sql)? {
-        let probe = monitor.criteria.probe;
+        let probe = monitor.source.probe();
         if probe.is_some_and(|probe| !probe.header_names().is_empty()) {
             secrets.push(format!("the headers of the probe {}", monitor.channel));
         }

@@ -80,8 +80,7 @@ impl Probe {
             ));
         }
 
-        let previous = previous
-            .filter(|previous| previous.url().is_ok_and(|old| old.origin() == url.origin()));
+        let previous = previous.filter(|previous| previous.has_origin_of(address));
         for text in headers {
             match text.split_once(':') {
                 Some((name, value)) => probe.add_header(name.trim(), value.trim())?,
@@ -122,6 +121,17 @@ impl Probe {
     pub fn public_address(&self) -> String {
         let end = self.address.find('?').unwrap_or(self.address.len());
         self.address[..end].to_owned()
+    }
+
+    /// Returns `true` if `address` has the probe's scheme, host and port.
+    pub fn has_origin_of(&self, address: &str) -> bool {
+        let (Ok(own), Ok((other, _))) = (self.url(), parse_address(address.trim())) else {
+            return false;
+        };
+        // `Url::origin` knows only the schemes of the web.
+        own.scheme() == other.scheme()
+            && own.host() == other.host()
+            && own.port_or_known_default() == other.port_or_known_default()
     }
 
     /// Returns the names of the headers, as they were written.

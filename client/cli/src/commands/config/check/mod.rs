@@ -153,9 +153,8 @@ impl<'a> Checker<'a> {
             Err(error) => return Err(CheckError::Hub(error)),
         };
 
-        let (first, others) = entry.kind.keys().split_at(1);
-        let mut culprit = first[0].name;
-        for key in others.iter().filter(|it| entry.has(it.name)) {
+        let mut culprit = entry.kind.name_key();
+        for key in entry.kind.keys().skip(1).filter(|key| entry.has(key.name)) {
             let reduced = call.clone().without(key.argument);
             match reduced.send::<Value>(self.client).await {
                 Ok(_) => return Err(Mistake::at(entry, key.name, error.message).into()),

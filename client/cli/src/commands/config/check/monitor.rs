@@ -8,7 +8,7 @@ use crate::commands::config::file::Mistake;
 use crate::commands::config::hub::{Call, Snapshot};
 use hubbub_client::delivery::MonitorReply;
 use hubbub_shared::Op;
-use hubbub_shared::names::is_topic;
+use hubbub_shared::names::literal;
 use hubbub_shared::protocol::access::is_uuid_key;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ impl Checker<'_> {
             checked.notes.push(note.to_owned());
         }
         if let Some(key) = key_in(&reply.ping_url).filter(|key| is_uuid_key(key)) {
-            let holder = reply.key_holder.as_deref().map(canonical::literal);
+            let holder = reply.key_holder.as_deref().map(literal);
             let stays = holder.as_deref().is_some_and(|holder| {
                 self.remaining_names(Kind::Monitor)
                     .any(|name| name == holder)
@@ -109,12 +109,7 @@ impl Checker<'_> {
     /// Returns the command for a monitor, without its ping key.
     fn monitor_call(&mut self, entry: &Entry) -> Result<Call> {
         let call = Call::for_entry(Op::Monitor, entry).without("ping_key");
-        let mut call = call.with("action", "add");
-        // Without a kind, the monitor would keep the one that it has.
-        if !entry.has("kind") {
-            let is_device = is_topic(entry.name()) || canonical::takes_readings(entry);
-            call = call.with("kind", if is_device { "activity" } else { "ping" });
-        }
+        let mut call = call.with("action", "add").with("replace", true);
 
         let old = self.existing(&Entry::new(Kind::Monitor, entry.name()));
         let old_headers = old.map(|old| old.list("header")).unwrap_or_default();

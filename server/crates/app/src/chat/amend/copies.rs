@@ -115,11 +115,11 @@ impl Original<'_> {
     /// Removes the text from a failure that has not opened the monitor's alert yet.
     pub(crate) fn clear_monitor(&self, sql: &mut dyn HubLock) -> Result<(), Error> {
         if let Some(failure) = monitors::state::reported_failure(&self.item)
-            && let Some(mut monitor) = monitors::db::get(sql, self.channel)?
-            && monitor.failure == Some(failure)
+            && let Some(mut monitor) = monitors::db::find(sql, self.channel)?
+            && monitor.state.failure == Some(failure)
         {
-            monitor.failure = Some(DELETED_TEXT.to_owned());
-            monitors::db::update(sql, &monitor)?;
+            monitor.state.failure = Some(DELETED_TEXT.to_owned());
+            monitors::db::update(sql, &monitor.definition, &monitor.state)?;
         }
         Ok(())
     }

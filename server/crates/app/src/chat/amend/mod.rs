@@ -226,7 +226,7 @@ impl AmendRequest {
         let is_identified = own.account().is_some() || !self.call.server.access.has_accounts();
         Ok(is_ping
             && is_identified
-            && monitors::db::get(sql, &self.channel)?
+            && monitors::db::definition(sql, &self.channel)?
                 .is_some_and(|monitor| monitor.owner == Some(own)))
     }
 

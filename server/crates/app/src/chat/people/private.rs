@@ -423,7 +423,7 @@ impl PrivacyChange {
         let own = call.caller.principal().without_credential();
         let mut other_followers = conversations::followers(sql, channel)?;
         other_followers.retain(|name| !self.names.contains(name));
-        let monitor = monitors::db::get(sql, channel)?;
+        let monitor = monitors::db::definition(sql, channel)?;
         Ok(StoredUse {
             is_owner: privileges.check_owner(&stored.metadata, "").is_ok(),
             has_other_users: monitor.is_some_and(|monitor| monitor.owner.as_ref() != Some(&own))

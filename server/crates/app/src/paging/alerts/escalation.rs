@@ -761,7 +761,7 @@ impl<'a> Pager<'a> {
             None
         };
         let sender = match monitor {
-            Some(monitor) => monitor.tenant.to_string(),
+            Some(monitor) => monitor.definition.tenant.to_string(),
             None => db::tenant_key(alert.tenant) + &alert.token,
         };
         // Nobody may hide another's report among their own by opening its alert in advance.

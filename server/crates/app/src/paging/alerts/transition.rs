@@ -635,7 +635,9 @@ fn resolve(
     }
     // A monitor's resolved alert counts toward the limit of the tenant that has resolved it, or else
     // of the monitor's owner.
-    if let Some(tenant) = message.tenant.or(monitor.map(|monitor| monitor.tenant))
+    if let Some(tenant) = message
+        .tenant
+        .or(monitor.map(|monitor| monitor.definition.tenant))
         && alert.tenant.is_none()
         && alert.channel != HUB_ALERTS
     {

@@ -2,7 +2,8 @@
 //! patterns. It follows their change feed whenever the cache of channels follows its own.
 
 use super::condition::Condition;
-use super::db::{self, FEED, Monitor, Scope};
+use super::db::{self, FEED};
+use super::definition::MonitorDefinition;
 use super::patterns::PatternMonitors;
 use event_listener::Event;
 use hubbub_broker::{Broker, PrivateChannels};
@@ -11,7 +12,7 @@ use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The definitions of monitors. The state in them is out of date.
+/// The definitions of monitors.
 pub(crate) struct MonitorCache {
     entries: RwLock<Entries>,
     private: Arc<PrivateChannels>,
@@ -23,7 +24,7 @@ struct Entries {
     /// The [`feed::etag`] of the latest change that is included.
     etag: i64,
     /// The monitors of single channels that have conditions or a probe.
-    channels: BTreeMap<String, Arc<Monitor>>,
+    channels: BTreeMap<String, Arc<MonitorDefinition>>,
     patterns: Arc<PatternMonitors>,
 }
 
@@ -53,7 +54,10 @@ impl MonitorCache {
         }
         let changed = feed::keys_between::<String>(sql, FEED, self.etag(), etag)?;
         let monitors = match &changed {
-            Some(channels) => db::load(sql, channels)?,
+            Some(channels) => {
+                let rows = db::load(sql, channels)?;
+                rows.into_iter().map(|row| row.definition).collect()
+            }
             None => db::with_criteria(sql)?,
         };
         let patterns = self.load_patterns(sql)?;
@@ -64,7 +68,7 @@ impl MonitorCache {
             None => entries.channels.clear(),
         }
         for monitor in monitors {
-            if monitor.scope == Scope::Channel && !monitor.own_rules().is_empty() {
+            if monitor.source.is_channel() && !monitor.rules().is_empty() {
                 let name = monitor.channel.clone();
                 entries.channels.insert(name, Arc::new(monitor));
             }
@@ -98,7 +102,7 @@ impl MonitorCache {
     }
 
     /// Returns the monitors that have a probe, sorted by channel.
-    pub(crate) fn probes(&self) -> Vec<Arc<Monitor>> {
+    pub(crate) fn probes(&self) -> Vec<Arc<MonitorDefinition>> {
         let entries = self.entries.read();
         let probes = entries.channels.values().filter(|it| it.is_probe());
         probes.cloned().collect()
@@ -125,7 +129,7 @@ impl MonitorCache {
 
 /// A channel's own monitor, if it judges readings, and the patterns that may cover the channel.
 pub(crate) struct Definitions {
-    pub own: Option<Arc<Monitor>>,
+    pub own: Option<Arc<MonitorDefinition>>,
     pub patterns: Arc<PatternMonitors>,
 }
 
@@ -133,6 +137,6 @@ impl Definitions {
     /// Returns the conditions of the patterns that cover `channel`.
     pub(crate) fn inherited(&self, channel: &str) -> impl Iterator<Item = &Condition> {
         let covering = self.patterns.covering(channel);
-        covering.into_iter().flat_map(Monitor::conditions)
+        covering.into_iter().flat_map(MonitorDefinition::conditions)
     }
 }

@@ -2,20 +2,18 @@
 //! [`TIMER_QUEUE`].
 
 use super::condition::Condition;
-use super::rules::{Rule, RuleState, RuleSubject, WARNING_PRIORITY};
+use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
+use super::monitor::{Monitor, State};
 use hubbub_notify::probe::Probe;
 use hubbub_shared::Timestamp;
-use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::principal::Principal;
-use hubbub_shared::protocol::delivery::RunStatus;
 use hubbub_shared::tenant::Tenant;
 use hubbub_store::messages::channels;
 use hubbub_store::queue::{self, NewJob};
 use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt, ToParam, feed, prefix_end};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The change feed of the definitions of monitors. Its keys are channels and patterns.
@@ -23,217 +21,29 @@ pub(super) const FEED: &str = "monitors";
 /// The name of the queue of monitor timers. A timer's key is the monitor's channel.
 pub const TIMER_QUEUE: &str = "monitor-timers";
 
-/// A stored monitor.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct Monitor {
-    /// The channel or the pattern.
-    pub channel: String,
-    pub(crate) scope: Scope,
-    pub(crate) criteria: Criteria,
-    /// The principal that has created the ping key and may change the monitor. `None` if the stored
-    /// value is corrupt.
-    pub owner: Option<Principal>,
-    /// The ID of the token with which `owner` has created the ping key.
-    pub token: Option<String>,
-    /// The tenant whose quota the monitor counts toward.
-    pub tenant: Tenant,
-    /// The secret in the monitor's ping URL. It is empty for a probe, a pattern and its devices.
-    pub ping_key: String,
-    /// Whether the messages of devices and programs count as signs of life, besides pings.
-    pub counts_activity: bool,
-    /// The expected interval between messages, in seconds. `None` if `cron` is set, or if silence is
-    /// no fault.
-    pub every_s: Option<u64>,
-    pub cron: Option<String>,
-    /// The IANA time zone of `cron`.
-    pub tz: Option<String>,
-    pub grace_s: u64,
-    /// Whether the monitor has no schedule of its own, so that the fields above are a pattern's.
-    pub inherits_schedule: bool,
-    /// The priority of the monitor's alerts, except for warnings.
-    pub priority: u8,
-    pub created_at: Timestamp,
-    /// When the monitor was created or rescheduled, its alert was resolved by hand, or the run of an
-    /// early ping was due. The next message is expected relative to the later of this and
-    /// `success_at`.
-    pub armed_at: Timestamp,
-    /// When the last sign of life arrived.
-    pub success_at: Option<Timestamp>,
-    /// The time up to which runs are excused, if an outage has excused one since the last success.
-    pub excused_at: Option<Timestamp>,
-    /// The description of a reported failure that has not opened the alert yet.
-    pub failure: Option<String>,
-    /// Whether a sign of life has arrived since the last failure or missed deadline.
-    pub is_passing: bool,
-    /// Whether the monitor has opened its alert for a missed deadline or a failed job, and the alert
-    /// is unresolved.
-    pub is_down: bool,
-    /// The latest runs, oldest first.
-    pub runs: Vec<Run>,
-    pub(crate) verdicts: Verdicts,
-    /// Every rule has been judged by the reading with this ID, or by a later one.
-    pub judged_hlc: Hlc,
-    /// The monitor's own rules and those of patterns. They are not stored, but set by
-    /// [`super::patterns::PatternMonitors::apply`].
-    pub(crate) rules: Vec<Rule>,
+/// A monitor as it is stored, without the effect of changes to the patterns that cover it.
+#[derive(Clone)]
+pub(crate) struct MonitorRow {
+    pub definition: MonitorDefinition,
+    pub state: State,
 }
 
-/// Why a row exists.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// Somebody has added a monitor to this channel.
-    #[default]
-    Channel,
-    /// Somebody has added a monitor to this pattern.
-    Pattern,
-    /// Only patterns cover this channel.
-    Device,
-    /// Nothing covers this channel any longer. Its timer resolves its alerts, and deletes the row.
-    Forgotten,
+impl MonitorRow {
+    /// Returns `true` if storing `monitor` would not change the row.
+    pub(crate) fn holds(&self, monitor: &Monitor) -> bool {
+        self.definition == monitor.definition && self.state == monitor.state
+    }
 }
 
-/// The options of a monitor besides its schedule.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The column `criteria`: the options that have no column of their own.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Criteria {
-    pub expect: Vec<Condition>,
-    /// Conditions whose alerts have [`WARNING_PRIORITY`].
-    pub warn: Vec<Condition>,
-    /// How long a fault must last before its alert opens, in seconds.
-    pub for_s: u64,
-    pub probe: Option<Probe>,
-    /// The channels that a pattern does not cover.
-    pub exclusions: Vec<Pattern>,
-}
-
-/// The state that a monitor derives from its readings.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Verdicts {
-    /// The state of each rule that has had a usable value, by the key of its alert.
-    pub rules: BTreeMap<String, RuleState>,
-    /// If the latest reading had no usable value, a sentence that says so.
-    pub unusable: Option<String>,
-    /// When the job first reported the [`Monitor::failure`].
-    #[serde(rename = "failed_ms")]
-    pub failed_at: Timestamp,
-}
-
-impl Scope {
-    const ALL: [Scope; 4] = [
-        Scope::Channel,
-        Scope::Pattern,
-        Scope::Device,
-        Scope::Forgotten,
-    ];
-
-    fn as_str(self) -> &'static str {
-        match self {
-            Scope::Channel => "channel",
-            Scope::Pattern => "pattern",
-            Scope::Device => "device",
-            Scope::Forgotten => "forgotten",
-        }
-    }
-
-    /// Returns `true` if somebody has added the monitor.
-    pub(crate) fn is_explicit(self) -> bool {
-        matches!(self, Scope::Channel | Scope::Pattern)
-    }
-}
-
-impl Monitor {
-    pub(crate) fn is_probe(&self) -> bool {
-        self.criteria.probe.is_some()
-    }
-
-    /// Returns `true` if silence is a fault.
-    pub(crate) fn has_schedule(&self) -> bool {
-        self.every_s.is_some() || self.cron.is_some()
-    }
-
-    /// Returns `true` if any of the monitor's alerts is unresolved.
-    pub(crate) fn is_alerting(&self) -> bool {
-        self.is_down || self.verdicts.rules.values().any(|state| state.is_open)
-    }
-
-    /// Copies the schedule of `source`. The clock restarts only if the times differ, because
-    /// configuration management adds the same monitor again and again.
-    pub(crate) fn set_schedule(&mut self, source: &Monitor, now: Timestamp) {
-        if self.every_s != source.every_s || self.cron != source.cron || self.tz != source.tz {
-            self.armed_at = now;
-        }
-        self.every_s = source.every_s;
-        self.cron.clone_from(&source.cron);
-        self.tz.clone_from(&source.tz);
-        self.grace_s = source.grace_s;
-    }
-
-    /// Returns the monitor's own conditions.
-    pub(crate) fn conditions(&self) -> impl Iterator<Item = &Condition> {
-        self.criteria.expect.iter().chain(&self.criteria.warn)
-    }
-
-    /// Returns the rules that follow from the monitor's own criteria.
-    pub(crate) fn own_rules(&self) -> Vec<Rule> {
-        let Criteria { expect, warn, .. } = &self.criteria;
-        let mut errors = Vec::from_iter(expect.iter().cloned().map(RuleSubject::Condition));
-        let mut warnings = Vec::from_iter(warn.iter().cloned().map(RuleSubject::Condition));
-        if self.is_probe() {
-            errors.insert(0, RuleSubject::Probe);
-            warnings.push(RuleSubject::Certificate);
-        }
-
-        let errors = errors.into_iter().map(|subject| self.rule(subject, false));
-        let warnings = warnings.into_iter().map(|subject| self.rule(subject, true));
-        errors.chain(warnings).collect()
-    }
-
-    fn rule(&self, subject: RuleSubject, is_warning: bool) -> Rule {
-        Rule {
-            subject,
-            priority: if is_warning {
-                WARNING_PRIORITY
-            } else {
-                self.priority
-            },
-            is_warning,
-            for_s: self.criteria.for_s,
-            pattern: None,
-            is_probed: self.is_probe(),
-            is_scheduled: !self.inherits_schedule,
-        }
-    }
-
-    /// Returns the rules that apply, each with its state. Those of a pattern apply once the device
-    /// has sent their field.
-    pub(crate) fn active_rules(&self) -> impl Iterator<Item = (&Rule, Option<&RuleState>)> {
-        self.rules.iter().filter_map(|rule| {
-            let state = self.verdicts.rules.get(rule.key());
-            // Every device sends the whole reading.
-            let needs_no_field = self.scope == Scope::Device
-                && rule.condition().is_some_and(|it| it.field.is_none());
-            (rule.pattern.is_none() || state.is_some() || needs_no_field).then_some((rule, state))
-        })
-    }
-
-    /// Returns `true` if only patterns have covered the channel, and none of them checks it now.
-    pub(crate) fn is_obsolete(&self) -> bool {
-        !self.scope.is_explicit() && !self.has_schedule() && self.active_rules().next().is_none()
-    }
-}
-
-/// A run of a monitored job. See [`hubbub_shared::protocol::delivery::RunInfo`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Run {
-    #[serde(rename = "at_ms")]
-    pub at: Timestamp,
-    pub status: RunStatus,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub duration_ms: Option<u64>,
-    /// The ID that the job has given the run. It is kept only while the run is in progress.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<String>,
+struct Criteria {
+    expect: Vec<Condition>,
+    warn: Vec<Condition>,
+    for_s: u64,
+    probe: Option<Probe>,
+    exclusions: Vec<Pattern>,
 }
 
 macro_rules! select {
@@ -250,12 +60,13 @@ macro_rules! select {
 }
 
 /// Returns the monitor that somebody has added to a channel or a pattern.
-pub fn get(sql: &mut dyn Sql, channel: &str) -> Result<Option<Monitor>, Error> {
-    Ok(find(sql, channel)?.filter(|monitor| monitor.scope.is_explicit()))
+pub fn definition(sql: &mut dyn Sql, channel: &str) -> Result<Option<MonitorDefinition>, Error> {
+    let definition = sql.query_opt::<MonitorDefinition>(select!("channel = $1"), &[&channel])?;
+    Ok(definition.filter(|definition| definition.source.is_explicit()))
 }
 
-/// Like [`get`], but also returns the row of a channel that only patterns cover.
-pub fn find(sql: &mut dyn Sql, channel: &str) -> Result<Option<Monitor>, Error> {
+/// Returns the row of a pattern or a channel, also if only patterns cover it.
+pub(crate) fn find(sql: &mut dyn Sql, channel: &str) -> Result<Option<MonitorRow>, Error> {
     sql.query_opt(select!("channel = $1"), &[&channel])
 }
 
@@ -266,17 +77,17 @@ pub fn channel_of_key(sql: &mut dyn Sql, key: &str) -> Result<Option<String>, Er
 }
 
 /// Returns the rows of these channels and patterns, in no particular order.
-pub fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<Monitor>, Error> {
+pub(crate) fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<MonitorRow>, Error> {
     sql.query(select!("channel = ANY($1)"), &[&channels])
 }
 
 /// Returns the monitors of all patterns.
-pub fn patterns(sql: &mut dyn Sql) -> Result<Vec<Monitor>, Error> {
+pub fn patterns(sql: &mut dyn Sql) -> Result<Vec<MonitorDefinition>, Error> {
     sql.query(select!("scope = 'pattern'"), &[])
 }
 
 /// Returns the monitors that have [`Criteria`].
-pub fn with_criteria(sql: &mut dyn Sql) -> Result<Vec<Monitor>, Error> {
+pub fn with_criteria(sql: &mut dyn Sql) -> Result<Vec<MonitorDefinition>, Error> {
     sql.query(select!("criteria IS NOT NULL"), &[])
 }
 
@@ -308,79 +119,104 @@ pub fn count_by_state(sql: &mut dyn Sql) -> Result<[u64; 2], Error> {
     Ok([up, down])
 }
 
-/// Stores a new row. A monitor that somebody has added also needs [`update_definition`].
-pub fn create(sql: &mut dyn HubLock, monitor: &Monitor) -> Result<(), Error> {
+/// Inserts a row, which [`update`] must complete. A monitor that somebody has added also needs
+/// [`update_definition`].
+pub fn create(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> Result<(), Error> {
     let insert = "INSERT INTO monitor (channel, owner, tenant, ping_key, created_ms, grace_s,
             priority, armed_ms, is_passing, is_down, counts_activity, runs)
         VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
     let tenant = monitor.tenant.to_string();
-    sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_at])?;
-    update(sql, monitor)
+    sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_at])
+        .map(drop)
 }
 
-/// Stores the schedule and state of an existing monitor.
-pub fn update(sql: &mut dyn HubLock, monitor: &Monitor) -> Result<(), Error> {
+/// Stores the state of an existing monitor, with the options that patterns can change.
+pub(crate) fn update(
+    sql: &mut dyn HubLock,
+    definition: &MonitorDefinition,
+    state: &State,
+) -> Result<(), Error> {
     let update = "UPDATE monitor SET every_s = $2, cron = $3, tz = $4, grace_s = $5, priority = $6,
             armed_ms = $7, success_ms = $8, excused_ms = $9, failure = $10, is_passing = $11,
             is_down = $12, counts_activity = $13, runs = $14, scope = $15, inherits_schedule = $16,
             verdicts = $17, is_alerting = $18, judged_hlc = $19
         WHERE channel = $1";
+    let schedule = state.schedule.as_ref();
+    let scope = match definition.source {
+        MonitorSource::Job | MonitorSource::Device | MonitorSource::Probe(_) => "channel",
+        MonitorSource::Pattern { .. } => "pattern",
+        MonitorSource::Covered => "device",
+        MonitorSource::Forgotten => "forgotten",
+    };
+    let inherits_schedule = definition.schedule.is_none() && !definition.source.is_pattern();
     sql.execute(
         update,
         &[
-            &monitor.channel,
-            &monitor.every_s,
-            &monitor.cron,
-            &monitor.tz,
-            &monitor.grace_s,
-            &monitor.priority,
-            &monitor.armed_at,
-            &monitor.success_at,
-            &monitor.excused_at,
-            &monitor.failure,
-            &monitor.is_passing,
-            &monitor.is_down,
-            &monitor.counts_activity,
-            &to_json(&monitor.runs),
-            &monitor.scope.as_str(),
-            &monitor.inherits_schedule,
-            &to_json(&monitor.verdicts),
-            &monitor.is_alerting(),
-            &monitor.judged_hlc,
+            &definition.channel,
+            &schedule.and_then(MonitorSchedule::every_s),
+            &schedule.and_then(MonitorSchedule::cron),
+            &schedule.and_then(MonitorSchedule::tz),
+            &schedule.map_or(0, |schedule| schedule.grace_s),
+            &definition.priority,
+            &state.armed_at,
+            &state.success_at,
+            &state.excused_at,
+            &state.failure,
+            &state.is_passing,
+            &state.is_down,
+            &!definition.source.is_job(),
+            &to_json(&state.runs),
+            &scope,
+            &inherits_schedule,
+            &to_json(&state.verdicts),
+            &state.is_alerting(),
+            &state.judged_hlc,
         ],
     )?;
     let delete = "DELETE FROM monitor_activity WHERE channel = $1";
-    sql.execute(delete, &[&monitor.channel]).map(drop)
+    sql.execute(delete, &[&definition.channel]).map(drop)
 }
 
-/// Stores only [`Monitor::success_at`] and [`Monitor::judged_hlc`], which writes far less than
+/// Stores only [`State::success_at`] and [`State::judged_hlc`], which writes far less than
 /// [`update`].
-pub fn update_times(sql: &mut dyn HubLock, monitors: &[Monitor]) -> Result<(), Error> {
+pub(crate) fn update_times(sql: &mut dyn HubLock, monitors: &[Monitor]) -> Result<(), Error> {
     let upsert = "INSERT INTO monitor_activity (channel, at_ms, activity_hlc) VALUES ($1, $2, $3)
         ON CONFLICT (channel) DO UPDATE SET at_ms = $2, activity_hlc = $3";
-    let rows = monitors.iter().map(|it| {
+    let rows = monitors.iter().map(|monitor| {
         vec![
-            it.channel.to_param(),
-            it.success_at.to_param(),
-            it.judged_hlc.to_param(),
+            monitor.definition.channel.to_param(),
+            monitor.state.success_at.to_param(),
+            monitor.state.judged_hlc.to_param(),
         ]
     });
     sql.execute_many(upsert, &rows.collect::<Vec<_>>())
         .map(drop)
 }
 
-/// Stores the criteria, the ping key, the owner and the token of an existing monitor, and tells the
-/// caches of all servers.
-pub fn update_definition(sql: &mut dyn HubLock, it: &Monitor) -> Result<(), Error> {
+/// Stores the [`Criteria`], the ping key, the owner and the token of an existing monitor, and tells
+/// the caches of all servers.
+pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> Result<(), Error> {
     let update = "UPDATE monitor SET ping_key = $2, owner = $3, token = $4, criteria = $5
         WHERE channel = $1";
-    let owner = it.owner.as_ref().map_or(String::new(), Principal::to_json);
-    let criteria = (it.criteria != Criteria::default()).then(|| to_json(&it.criteria));
+    let owner = monitor.owner.as_ref().map(Principal::to_json);
+    let criteria = Criteria {
+        expect: monitor.expect.clone(),
+        warn: monitor.warn.clone(),
+        for_s: monitor.for_s,
+        probe: monitor.source.probe().cloned(),
+        exclusions: monitor.source.exclusions().to_vec(),
+    };
     sql.execute(
         update,
-        &[&it.channel, &it.ping_key, &owner, &it.token, &criteria],
+        &[
+            &monitor.channel,
+            &monitor.ping_key,
+            &owner.unwrap_or_default(),
+            &monitor.token,
+            &(criteria != Criteria::default()).then(|| to_json(&criteria)),
+        ],
     )?;
-    announce(sql, &it.channel)
+    announce(sql, &monitor.channel)
 }
 
 fn announce(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
@@ -407,11 +243,11 @@ pub fn left_out(sql: &mut dyn Sql) -> Result<Vec<(String, Tenant, String)>, Erro
 }
 
 /// Returns the monitors of the first `limit` timers that are due within `period` and not leased.
-pub fn with_timer_in(
+pub(crate) fn with_timer_in(
     sql: &mut dyn Sql,
     period: Range<Timestamp>,
     limit: usize,
-) -> Result<Vec<Monitor>, Error> {
+) -> Result<Vec<MonitorRow>, Error> {
     let select = "SELECT key FROM job
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND due_ms > $2 AND due_ms < $3
             AND NOT is_leased
@@ -424,7 +260,7 @@ pub fn with_timer_in(
 /// Sets a monitor's timer to `due_at`, or to now.
 pub fn set_timer(
     sql: &mut dyn HubLock,
-    monitor: &Monitor,
+    monitor: &MonitorDefinition,
     due_at: Option<Timestamp>,
 ) -> Result<(), Error> {
     let timer = NewJob {
@@ -455,10 +291,10 @@ pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
         return Ok(());
     };
     queue::cancel_timers(sql, TIMER_QUEUE, &[channel.to_owned()])?;
-    match parse_scope(scope)? {
-        Scope::Channel => channels::set_monitored(sql, channel, false)?,
-        Scope::Pattern => {}
-        Scope::Device | Scope::Forgotten => return Ok(()),
+    match &*scope {
+        "channel" => channels::set_monitored(sql, channel, false)?,
+        "pattern" => {}
+        _ => return Ok(()),
     }
     sql.request_scrub();
     announce(sql, channel)
@@ -468,7 +304,7 @@ pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
 pub struct MonitorOwner {
     pub channel: String,
     pub owner: Principal,
-    /// See [`Monitor::token`].
+    /// See [`MonitorDefinition::token`].
     pub token: Option<String>,
     pub has_ping_url: bool,
 }
@@ -498,45 +334,66 @@ pub fn transfer(
         .map(drop)
 }
 
-impl FromRow for Monitor {
-    fn from_row(row: &mut Row) -> Result<Monitor, Error> {
-        Ok(Monitor {
+impl FromRow for MonitorDefinition {
+    fn from_row(row: &mut Row) -> Result<MonitorDefinition, Error> {
+        MonitorRow::from_row(row).map(|row| row.definition)
+    }
+}
+
+impl FromRow for MonitorRow {
+    fn from_row(row: &mut Row) -> Result<MonitorRow, Error> {
+        let criteria: Option<String> = row.take("criteria")?;
+        let criteria: Criteria = from_json(criteria.as_deref().unwrap_or("{}"))?;
+        let scope: String = row.take("scope")?;
+        let source = match (&*scope, criteria.probe) {
+            ("channel", Some(probe)) => MonitorSource::Probe(probe),
+            ("channel", None) if row.take("counts_activity")? => MonitorSource::Device,
+            ("channel", None) => MonitorSource::Job,
+            ("pattern", _) => MonitorSource::Pattern {
+                exclusions: criteria.exclusions,
+            },
+            ("device", _) => MonitorSource::Covered,
+            ("forgotten", _) => MonitorSource::Forgotten,
+            _ => return Err(Error::corrupt(scope)),
+        };
+
+        let tz = row.take("tz")?;
+        let times = match row.take("cron")? {
+            Some(expression) => Some(Recurrence::Cron { expression, tz }),
+            None => row.take::<Option<u64>>("every_s")?.map(Recurrence::Every),
+        };
+        let grace_s = row.take("grace_s")?;
+        let schedule = times.map(|times| MonitorSchedule { times, grace_s });
+        let inherits_schedule: bool = row.take("inherits_schedule")?;
+
+        let definition = MonitorDefinition {
             channel: row.take("channel")?,
+            source,
+            schedule: schedule.clone().filter(|_| !inherits_schedule),
+            expect: criteria.expect,
+            warn: criteria.warn,
+            for_s: criteria.for_s,
+            priority: row.take("priority")?,
             owner: Principal::from_json(&row.take::<String>("owner")?),
             token: row.take("token")?,
-            tenant: row.take("tenant")?,
             ping_key: row.take("ping_key")?,
-            every_s: row.take("every_s")?,
-            cron: row.take("cron")?,
-            tz: row.take("tz")?,
-            grace_s: row.take("grace_s")?,
-            priority: row.take("priority")?,
+            tenant: row.take("tenant")?,
             created_at: row.take("created_ms")?,
+        };
+        let state = State {
+            schedule,
             armed_at: row.take("armed_ms")?,
             success_at: row.take("success_ms")?,
             excused_at: row.take("excused_ms")?,
             failure: row.take("failure")?,
             is_passing: row.take("is_passing")?,
             is_down: row.take("is_down")?,
-            counts_activity: row.take("counts_activity")?,
             runs: from_json(&row.take::<String>("runs")?)?,
-            scope: parse_scope(row.take("scope")?)?,
-            criteria: from_json(
-                row.take::<Option<String>>("criteria")?
-                    .as_deref()
-                    .unwrap_or("{}"),
-            )?,
-            inherits_schedule: row.take("inherits_schedule")?,
             verdicts: from_json(&row.take::<String>("verdicts")?)?,
             judged_hlc: row.take("judged_hlc")?,
-            rules: Vec::new(),
-        })
+        };
+        Ok(MonitorRow { definition, state })
     }
-}
-
-fn parse_scope(text: String) -> Result<Scope, Error> {
-    let scope = Scope::ALL.into_iter().find(|scope| scope.as_str() == text);
-    scope.ok_or_else(|| Error::corrupt(text))
 }
 
 fn to_json(value: &impl Serialize) -> String {

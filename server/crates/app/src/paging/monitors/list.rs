@@ -1,6 +1,8 @@
 //! The `monitors` command, and the description of a monitor in replies.
 
-use super::db::{self, Monitor, Run, Scope};
+use super::db;
+use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
+use super::monitor::{Monitor, Run};
 use super::patterns::PatternMonitors;
 use super::rules::{Rule, RuleState};
 use super::state;
@@ -12,11 +14,11 @@ use hubbub_net::rt;
 use hubbub_shared::names::{Pattern, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::{
-    ConditionInfo, MonitorInfo, MonitorKind, MonitorState, MonitorSubstate, MonitorsReply,
-    ProbeInfo, RunInfo,
+    ConditionInfo, MonitorInfo, MonitorKind, MonitorState, MonitorsReply, ProbeInfo, RunInfo,
 };
 use hubbub_shared::protocol::limits::MAX_MONITORS_PER_TENANT;
 use hubbub_shared::protocol::reply::Reply;
+use hubbub_shared::protocol::spec::MonitorSpec;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Sql;
 use std::ops::Range;
@@ -68,11 +70,11 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
         let mut describer = Describer::new(sql, call)?;
         let mut monitors = Vec::new();
         for monitor in describer.load(sql, &channels)? {
-            let is_named = named.contains(&monitor.channel);
+            let is_named = named.contains(&monitor.definition.channel);
             monitors.push(describer.describe(sql, monitor, is_named)?);
         }
-        let is_first = |it: &MonitorInfo| after.is_none() && it.state == MonitorState::Down;
-        monitors.sort_by_cached_key(|it| (!is_first(it), it.channel.clone()));
+        let is_first = |info: &MonitorInfo| after.is_none() && info.state <= MonitorState::Warning;
+        monitors.sort_by_cached_key(|info| (!is_first(info), info.channel.clone()));
         let mut truncated = false;
         for monitor in &mut monitors {
             truncated |= lists::truncate(&mut monitor.devices, max_bytes / 2);
@@ -107,17 +109,14 @@ impl<'a> Describer<'a> {
         })
     }
 
-    /// Loads the rows of `channels` that are not obsolete.
+    /// Loads the monitors of `channels` that are not obsolete.
     fn load(&self, sql: &mut dyn Sql, channels: &[String]) -> SqlResult<Vec<Monitor>> {
-        let mut monitors = db::load(sql, channels)?;
-        monitors.retain_mut(|monitor| {
-            self.patterns.apply(monitor, self.now);
-            !monitor.is_obsolete()
-        });
-        Ok(monitors)
+        let rows = db::load(sql, channels)?.into_iter();
+        let monitors = rows.map(|row| self.patterns.complete(row, self.now));
+        Ok(monitors.filter(|monitor| !monitor.is_obsolete()).collect())
     }
 
-    /// Describes a monitor that has its rules. If `is_detailed`, the description has a channel's
+    /// Describes a monitor. If `is_detailed`, the description has a channel's
     /// runs, or all devices of a pattern.
     pub(super) fn describe(
         &mut self,
@@ -126,24 +125,22 @@ impl<'a> Describer<'a> {
         is_detailed: bool,
     ) -> SqlResult<MonitorInfo> {
         let mut info = self.describe_row(&mut monitor);
-        if monitor.scope == Scope::Pattern {
-            self.add_devices(sql, &monitor, &mut info)?;
-            if !is_detailed {
-                info.devices.retain(|it| it.state != MonitorState::Up);
-                info.devices.truncate(MAX_LISTED_DEVICES);
-            }
-        } else if is_detailed && !monitor.is_probe() {
-            info.runs = monitor.runs.iter().rev().map(describe_run).collect();
+        if monitor.definition.source.is_pattern() {
+            self.summarize_devices(sql, &monitor.definition, &mut info, is_detailed)?;
+        } else if is_detailed && !monitor.definition.is_probe() {
+            info.runs = monitor.state.runs.iter().rev().map(describe_run).collect();
         }
         Ok(info)
     }
 
-    /// Adds the devices to the description of a pattern, which takes the state of the worst.
-    fn add_devices(
+    /// Sets the devices in the description of a pattern, which takes the state of the worst. Unless
+    /// `is_detailed`, they are only the first that are not up.
+    pub(super) fn summarize_devices(
         &mut self,
         sql: &mut dyn Sql,
-        pattern: &Monitor,
+        pattern: &MonitorDefinition,
         info: &mut MonitorInfo,
+        is_detailed: bool,
     ) -> SqlResult<()> {
         let visibility = self.call.visibility();
         let mut channels = db::matching(sql, &Pattern::parse(&pattern.channel)?)?;
@@ -156,16 +153,16 @@ impl<'a> Describer<'a> {
         self.device_budget = self.device_budget.saturating_sub(channels.len());
 
         let mut unseen = Vec::from_iter(pattern.conditions());
+        info.devices.clear();
         for mut device in self.load(sql, &channels)? {
-            unseen.retain(|condition| !device.verdicts.rules.contains_key(&*condition.key));
+            unseen.retain(|condition| !device.state.verdicts.rules.contains_key(&*condition.key));
             info.devices.push(self.describe_row(&mut device));
         }
         let devices = &mut info.devices;
-        devices.sort_by_cached_key(|device| (severity_rank(device), device.channel.clone()));
+        devices.sort_by_cached_key(|device| (device.state, device.channel.clone()));
 
         let worst = devices.first();
         info.state = worst.map_or(MonitorState::New, |device| device.state);
-        info.substate = worst.and_then(|device| device.substate);
         info.problem = None;
         if worst.is_none() {
             info.problem = Some("Waiting for the next reading of a device".to_owned());
@@ -176,9 +173,12 @@ impl<'a> Describer<'a> {
                 "Waiting for the next reading with a value for {text}"
             ));
             if info.state == MonitorState::Up {
-                info.state = MonitorState::New;
-                info.substate = Some(MonitorSubstate::NoData);
+                info.state = MonitorState::NoData;
             }
+        }
+        if !is_detailed {
+            devices.retain(|device| device.state != MonitorState::Up);
+            devices.truncate(MAX_LISTED_DEVICES);
         }
         Ok(())
     }
@@ -186,74 +186,72 @@ impl<'a> Describer<'a> {
     fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
         // Show a run that an outage excuses as such, before the monitor's timer has stored that.
         state::excuse(monitor, &self.outages);
-        let Status {
-            state,
-            substate,
-            problem,
-        } = status(monitor, self.now);
-        let criteria = &monitor.criteria;
-        let pattern = match monitor.scope {
-            Scope::Device => self.patterns.covering(&monitor.channel).first().copied(),
+        let (state, problem) = status(monitor, self.now);
+        let definition = &monitor.definition;
+        let source = &definition.source;
+        let schedule = monitor.state.schedule.as_ref();
+        let pattern = match source {
+            MonitorSource::Covered => self.patterns.covering(&definition.channel).first().copied(),
             _ => None,
         };
-        let has_deadline = monitor.scope != Scope::Pattern && !monitor.is_probe();
-        let deadline = has_deadline.then(|| state::deadline(monitor)).flatten();
-        let rules = monitor.active_rules();
-        MonitorInfo {
-            channel: monitor.channel.clone(),
-            kind: if monitor.counts_activity {
-                MonitorKind::Activity
+        let (grace_s, deadline) = match source {
+            MonitorSource::Probe(_) => (None, None),
+            MonitorSource::Pattern { .. } => (schedule.map(|schedule| schedule.grace_s), None),
+            _ => (
+                schedule.map(|schedule| schedule.grace_s),
+                state::deadline(monitor),
+            ),
+        };
+        let probe = source.probe().map(|probe| ProbeInfo {
+            address: if self.call.is_admin() {
+                probe.address()
             } else {
-                MonitorKind::Ping
+                probe.public_address()
+            },
+            headers: probe.header_names(),
+            insecure: probe.is_insecure(),
+        });
+        let spec = source.is_explicit().then(|| MonitorSpec {
+            probe: probe.as_ref().map(|probe| probe.address.clone()),
+            ..definition.spec()
+        });
+        MonitorInfo {
+            channel: definition.channel.clone(),
+            kind: match source {
+                MonitorSource::Job => MonitorKind::Ping,
+                MonitorSource::Probe(_) => MonitorKind::Probe,
+                _ => MonitorKind::Activity,
             },
             state,
-            substate,
+            spec,
             problem,
-            every_s: monitor.every_s,
-            cron: monitor.cron.clone(),
-            tz: monitor.tz.clone(),
-            grace_s: if monitor.is_probe() {
-                0
-            } else {
-                monitor.grace_s
-            },
-            inherits_schedule: monitor.inherits_schedule && monitor.has_schedule(),
-            for_s: (criteria.for_s > 0).then_some(criteria.for_s),
-            conditions: rules
+            every_s: schedule.and_then(MonitorSchedule::every_s),
+            cron: schedule.and_then(MonitorSchedule::cron),
+            tz: schedule.and_then(MonitorSchedule::tz),
+            grace_s: grace_s.unwrap_or(0),
+            inherits_schedule: definition.schedule.is_none() && schedule.is_some(),
+            for_s: (definition.for_s > 0).then_some(definition.for_s),
+            conditions: (monitor.active_rules())
                 .filter_map(|(rule, state)| describe_condition(monitor, rule, state))
                 .collect(),
-            probe: criteria.probe.as_ref().map(|probe| ProbeInfo {
-                address: if self.call.is_admin() {
-                    probe.address()
-                } else {
-                    probe.public_address()
-                },
-                headers: probe.header_names(),
-                insecure: probe.is_insecure(),
-            }),
+            probe,
             pattern: pattern.map(|pattern| pattern.channel.clone()),
-            exclude: criteria.exclusions.iter().map(Pattern::to_string).collect(),
+            exclude: source.exclusions().iter().map(Pattern::to_string).collect(),
             device_count: None,
             devices: Vec::new(),
-            priority: monitor.priority,
-            owner: (pattern.unwrap_or(monitor).owner.as_ref()).and_then(lists::owner_name),
-            last_success_at: monitor.success_at.map(format_time),
+            priority: definition.priority,
+            owner: (pattern.unwrap_or(definition).owner.as_ref()).and_then(lists::owner_name),
+            last_success_at: monitor.state.success_at.map(format_time),
             deadline: deadline.map(format_time),
-            created_at: format_time(monitor.created_at),
+            created_at: format_time(definition.created_at),
             runs: Vec::new(),
         }
     }
 }
 
-/// See the fields of [`MonitorInfo`].
-struct Status {
-    state: MonitorState,
-    substate: Option<MonitorSubstate>,
-    problem: Option<String>,
-}
-
-/// Combines the state of a monitor's schedule with those of its rules.
-fn status(monitor: &Monitor, now: Timestamp) -> Status {
+/// Combines the state of a monitor's schedule with those of its rules. Also returns the
+/// [`MonitorInfo::problem`].
+fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
     let mut alerting = Vec::new();
     let mut faults = Vec::new();
     let mut unknown = None;
@@ -270,54 +268,39 @@ fn status(monitor: &Monitor, now: Timestamp) -> Status {
         }
     }
 
-    let has_readings = !monitor.verdicts.rules.is_empty();
+    let has_readings = !monitor.state.verdicts.rules.is_empty();
     let no_data = match unknown.and_then(Rule::condition) {
         Some(condition) if has_readings => {
             Some(format!("Waiting for a value for {}", condition.text))
         }
         _ => None,
     };
-    let no_data = monitor.verdicts.unusable.clone().or(no_data);
-    let is_pending = !faults.is_empty() || monitor.failure.is_some();
-    let (state, substate) = match state::state(monitor, now) {
-        MonitorState::Down => (MonitorState::Down, None),
-        _ if alerting.iter().any(|rule| !rule.is_warning) => (MonitorState::Down, None),
-        _ if !alerting.is_empty() => (MonitorState::Down, Some(MonitorSubstate::Warning)),
-        _ if is_pending => (MonitorState::Late, Some(MonitorSubstate::Pending)),
-        state @ (MonitorState::Late | MonitorState::Running) => (state, None),
-        _ if no_data.is_some() => (MonitorState::New, Some(MonitorSubstate::NoData)),
-        _ if unknown.is_some() => (MonitorState::New, None),
-        _ if has_readings && !monitor.has_schedule() => (MonitorState::Up, None),
-        state => (state, None),
+    let no_data = monitor.state.verdicts.unusable.clone().or(no_data);
+    let is_pending = !faults.is_empty() || monitor.state.failure.is_some();
+    let state = match state::state(monitor, now) {
+        MonitorState::Down => MonitorState::Down,
+        _ if alerting.iter().any(|rule| !rule.is_warning) => MonitorState::Down,
+        _ if !alerting.is_empty() => MonitorState::Warning,
+        _ if is_pending => MonitorState::Pending,
+        state @ (MonitorState::Late | MonitorState::Running) => state,
+        _ if no_data.is_some() => MonitorState::NoData,
+        _ if unknown.is_some() => MonitorState::New,
+        _ if has_readings && monitor.state.schedule.is_none() => MonitorState::Up,
+        state => state,
     };
-    if monitor.is_down && monitor.counts_activity && no_data.is_none() {
+    if monitor.state.is_down && !monitor.definition.source.is_job() && no_data.is_none() {
         faults.insert(0, "It has stopped reporting".to_owned());
     }
     let problem = if !faults.is_empty() {
         Some(faults.join("; "))
     } else if is_recovering {
         Some("It is good again, and the alert resolves if it stays so".to_owned())
-    } else if monitor.is_probe() && !has_readings {
+    } else if monitor.definition.is_probe() && !has_readings {
         Some("Waiting for the first check".to_owned())
     } else {
         no_data
     };
-    Status {
-        state,
-        substate,
-        problem,
-    }
-}
-
-/// Returns a key by which the devices that need the most attention sort first.
-fn severity_rank(device: &MonitorInfo) -> u8 {
-    match (device.state, device.substate) {
-        (MonitorState::Down, None) => 0,
-        (MonitorState::Down, Some(_)) => 1,
-        (MonitorState::Late, _) => 2,
-        (MonitorState::New, _) => 3,
-        (MonitorState::Up | MonitorState::Running, _) => 4,
-    }
+    (state, problem)
 }
 
 fn describe_condition(
@@ -333,7 +316,7 @@ fn describe_condition(
         field: condition.field.clone(),
         operator: condition.operator.symbol().to_owned(),
         limit: condition.limit.clone(),
-        is_warning: rule.is_warning || monitor.criteria.warn.contains(condition),
+        is_warning: rule.is_warning || monitor.definition.warn.contains(condition),
         key: condition.key.to_string(),
         holds: verdict.map(|verdict| verdict.holds),
         value: fault.map(|fault| fault.value.clone()),

@@ -2,12 +2,16 @@
 //! condition, or an address does not answer.
 
 pub(crate) mod activity;
+mod add;
 pub(crate) mod cache;
 pub(crate) mod commands;
 mod condition;
 mod cron;
 pub mod db;
+pub mod definition;
+mod judge;
 pub(crate) mod list;
+mod monitor;
 mod options;
 pub(crate) mod patterns;
 pub(crate) mod pings;

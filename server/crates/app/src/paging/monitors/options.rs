@@ -1,80 +1,158 @@
-//! Parses the options of `monitor add`.
+//! Converts between a monitor's spec and its definition.
 
 use super::condition::Condition;
 use super::cron::CronSchedule;
-use super::db::{Criteria, Monitor, Scope};
+use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
 use super::probes;
 use crate::context::Result;
 use crate::interop::translate::TOPICS;
-use crate::paging::arguments;
+use crate::paging::arguments::seconds_within;
 use crate::paging::time::Zone;
 use hubbub_notify::probe::Probe;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::names::{Pattern, is_topic};
+use hubbub_shared::names::{Pattern, is_topic, literal};
 use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::delivery::{
-    DEFAULT_GRACE_S, DEFAULT_PROBE_EVERY_S, DEFAULT_PROBE_FOR_S,
-};
+use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::limits::{MAX_CONDITIONS, MAX_EXCLUSIONS, MIN_PROBE_INTERVAL};
-use std::borrow::Cow;
+use hubbub_shared::protocol::limits::{
+    MAX_ALERT_TIME, MAX_CONDITIONS, MAX_EXCLUSIONS, MIN_PROBE_INTERVAL,
+};
+use hubbub_shared::protocol::spec::{MonitorSpec, Priority, Seconds, Spec};
 use std::time::Duration;
 
-/// The default of healthchecks.io, in seconds.
+/// The default interval of a job in seconds, as at healthchecks.io.
 const DEFAULT_EVERY_S: u64 = 86_400;
-
+/// The default grace period in seconds, as at healthchecks.io. A shorter interval limits it.
+const DEFAULT_GRACE_S: u64 = 3_600;
+/// The default interval of a probe, in seconds.
+const DEFAULT_PROBE_EVERY_S: u64 = 60;
+/// For how long a probe must fail by default before its alert opens, in seconds.
+const DEFAULT_PROBE_FOR_S: u64 = 120;
 /// The grace period of a probe, in seconds. It covers a takeover by another server.
 const PROBE_GRACE_S: u64 = 300;
 
-/// Returns a monitor of `channel` with the command's options. A cron expression is not validated
-/// yet. A probe keeps the header values of `previous` that the command omits.
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns the spec that `command` asks for. It has the options of `kept` that the command omits,
+/// unless they belong to something that it replaces. Fails with `bad-argument`.
+pub(super) fn merge(
+    command: &Command<'_>,
+    kept: Option<&MonitorDefinition>,
+) -> Result<MonitorSpec> {
+    let given = MonitorSpec::default().patched(command)?;
+    let Some(kept) = kept else {
+        return Ok(given);
+    };
+    let mut old = kept.spec();
+
+    // Secrets and the trust in a certificate stay with their host.
+    if let Some(probe) = kept.source.probe()
+        && command.has("probe")
+        && !(given.probe.as_deref()).is_some_and(|address| probe.has_origin_of(address))
+    {
+        old.header.clear();
+        old.insecure = false;
+    }
+    // One kind of schedule replaces another, and a probe has only an interval.
+    if given.cron.is_some() {
+        old.every = None;
+    } else if command.has("cron") || given.every.is_some() || given.probe.is_some() {
+        old.cron = None;
+        old.tz = None;
+    }
+    let mut spec = old.patched(command)?;
+    let has_schedule = spec.every.is_some() || spec.cron.is_some();
+    if spec.probe.is_some() || !has_schedule {
+        spec.grace = given.grace;
+    }
+
+    if !has_schedule && spec.probe.is_none() && spec.expect.is_empty() && spec.warn.is_empty() {
+        return Err(ProtocolError::bad_argument(
+            "this would leave the monitor nothing to check; give it a schedule or a condition, or \
+             delete it",
+        ));
+    }
+    if !command.has("kind") && !kept.source.is_job() {
+        spec.kind = Some(MonitorKind::Activity);
+    }
+    Ok(spec)
+}
+
+/// Returns the definition of a monitor of `channel`, without an owner. A cron expression is not
+/// validated yet. A header without a value keeps that of the `previous` probe.
 ///
 /// Fails with `bad-argument`.
 pub(super) fn parse(
-    command: &Command<'_>,
+    spec: &MonitorSpec,
     channel: &Pattern,
     previous: Option<&Probe>,
-) -> Result<Monitor> {
-    let probe = parse_probe(command, previous)?;
-    let default_for_s = if probe.is_some() {
-        DEFAULT_PROBE_FOR_S
-    } else {
-        0
-    };
-    let exclusions = list(command, "exclude")?;
-    let exclusions = exclusions.iter().flat_map(|text| text.split(','));
-    let mut monitor = Monitor {
+) -> Result<MonitorDefinition> {
+    let source = parse_source(spec, channel, previous)?;
+    let for_s = seconds_within("for", spec.r#for, Duration::ZERO..=MAX_ALERT_TIME)?;
+    let definition = MonitorDefinition {
         channel: channel.to_string(),
-        scope: if channel.has_wildcards() {
-            Scope::Pattern
-        } else {
-            Scope::Channel
-        },
-        criteria: Criteria {
-            expect: conditions(command, "expect")?,
-            warn: conditions(command, "warn")?,
-            for_s: arguments::seconds(command, "for", Duration::ZERO)?.unwrap_or(default_for_s),
-            probe,
-            exclusions: exclusions.map(parse_pattern).collect::<Result<_>>()?,
-        },
-        priority: arguments::priority(command)?.unwrap_or(DEFAULT_ALERT_PRIORITY),
-        ..Monitor::default()
+        schedule: parse_schedule(spec)?,
+        expect: parse_conditions(&spec.expect)?,
+        warn: parse_conditions(&spec.warn)?,
+        for_s: for_s.unwrap_or(default_for_s(&source)),
+        priority: spec.priority.unwrap_or(Priority(DEFAULT_ALERT_PRIORITY)).0,
+        source,
+        ..MonitorDefinition::default()
     };
-    check_criteria(&monitor)?;
+    check_conditions(&definition)?;
+    Ok(definition)
+}
 
-    let takes_readings = monitor.scope == Scope::Pattern || !monitor.own_rules().is_empty();
-    monitor.counts_activity = match command.choice("kind", &["ping", "activity"])? {
-        Some("ping") if takes_readings => {
-            return Err(ProtocolError::bad_argument(
-                "a monitor with conditions, a probe or a pattern cannot be of the kind ping",
-            ));
+impl MonitorDefinition {
+    /// Returns the options that differ from their defaults. A probe's headers have only their
+    /// names, but its address has its query, which may be a secret. This reverses [`parse`].
+    pub(super) fn spec(&self) -> MonitorSpec {
+        let texts = |conditions: &[Condition]| {
+            Vec::from_iter(conditions.iter().map(|condition| condition.text.clone()))
+        };
+        let probe = self.source.probe();
+        let schedule = self.schedule.as_ref();
+        let every_s = schedule.and_then(MonitorSchedule::every_s);
+        let (default_every_s, default_grace_s) = match probe {
+            Some(_) => (Some(DEFAULT_PROBE_EVERY_S), PROBE_GRACE_S),
+            None => (None, default_grace_s(every_s)),
+        };
+        let grace_s = schedule.map(|schedule| schedule.grace_s);
+        let exclusions = self.source.exclusions().iter();
+        MonitorSpec {
+            kind: (self.source == MonitorSource::Device && !self.has_conditions())
+                .then_some(MonitorKind::Activity),
+            probe: probe.map(Probe::address),
+            header: probe.map(Probe::header_names).unwrap_or_default(),
+            insecure: probe.is_some_and(Probe::is_insecure),
+            every: every_s.filter(|_| every_s != default_every_s).map(Seconds),
+            cron: schedule.and_then(MonitorSchedule::cron),
+            tz: schedule.and_then(MonitorSchedule::tz),
+            grace: grace_s
+                .filter(|grace_s| *grace_s != default_grace_s)
+                .map(Seconds),
+            expect: texts(&self.expect),
+            warn: texts(&self.warn),
+            r#for: (self.for_s != default_for_s(&self.source)).then_some(Seconds(self.for_s)),
+            exclude: exclusions
+                .map(|pattern| literal(pattern.as_str()))
+                .collect(),
+            priority: (self.priority != DEFAULT_ALERT_PRIORITY).then_some(Priority(self.priority)),
+            ping_key: None,
         }
-        Some(kind) => kind == "activity",
-        None => takes_readings || is_topic(&command.required("channel")?),
-    };
-    parse_schedule(command, &mut monitor)?;
-    Ok(monitor)
+    }
+}
+
+fn default_for_s(source: &MonitorSource) -> u64 {
+    match source {
+        MonitorSource::Probe(_) => DEFAULT_PROBE_FOR_S,
+        _ => 0,
+    }
+}
+
+fn default_grace_s(every_s: Option<u64>) -> u64 {
+    every_s.map_or(DEFAULT_GRACE_S, |every_s| every_s.min(DEFAULT_GRACE_S))
 }
 
 /// Parses a pattern of channels, or an MQTT topic filter. Fails with `bad-channel`.
@@ -86,101 +164,128 @@ pub(super) fn parse_pattern(text: &str) -> Result<Pattern> {
     }
 }
 
-/// Parses an argument that is one text or, in JSON, also an array of them.
-fn list<'a>(command: &Command<'a>, name: &str) -> Result<Vec<Cow<'a, str>>> {
-    let text = command.text(name).map(Vec::from_iter);
-    text.or_else(|_| command.words(name))
+fn parse_source(
+    spec: &MonitorSpec,
+    channel: &Pattern,
+    previous: Option<&Probe>,
+) -> Result<MonitorSource> {
+    let invalid = |message| Err(ProtocolError::bad_argument(message));
+    let is_pattern = channel.has_wildcards();
+    let has_conditions = !spec.expect.is_empty() || !spec.warn.is_empty();
+    let takes_readings = is_pattern || has_conditions || spec.probe.is_some();
+    if takes_readings && spec.kind == Some(MonitorKind::Ping) {
+        return invalid(
+            "a monitor with conditions, a probe or a pattern cannot be of the kind ping",
+        );
+    }
+    if !is_pattern && !spec.exclude.is_empty() {
+        return invalid(
+            "only the monitor of a pattern, such as zigbee2mqtt/+, can exclude devices",
+        );
+    }
+
+    if let Some(address) = &spec.probe {
+        if is_pattern {
+            return invalid("a probe needs one channel for its readings, such as web.shop");
+        }
+        return Probe::parse(address, &spec.header, spec.insecure, previous)
+            .map(MonitorSource::Probe)
+            .map_err(|invalid| ProtocolError::bad_argument(invalid.0));
+    }
+    if !spec.header.is_empty() || spec.insecure || spec.kind == Some(MonitorKind::Probe) {
+        return invalid("these options need an address to probe, such as https://example.org");
+    }
+
+    if is_pattern {
+        let exclusions = parse_exclusions(&spec.exclude)?;
+        Ok(MonitorSource::Pattern { exclusions })
+    } else if has_conditions || spec.kind == Some(MonitorKind::Activity) {
+        Ok(MonitorSource::Device)
+    } else {
+        Ok(MonitorSource::Job)
+    }
 }
 
-fn conditions(command: &Command<'_>, name: &str) -> Result<Vec<Condition>> {
+fn parse_exclusions(texts: &[String]) -> Result<Vec<Pattern>> {
+    let names = texts.iter().flat_map(|text| text.split(','));
+    if names.clone().count() > MAX_EXCLUSIONS {
+        return Err(ProtocolError::bad_argument(format!(
+            "a monitor can exclude at most {MAX_EXCLUSIONS} channels or patterns"
+        )));
+    }
+    names.map(parse_pattern).collect()
+}
+
+fn parse_conditions(texts: &[String]) -> Result<Vec<Condition>> {
     let mut conditions = Vec::new();
-    for text in list(command, name)?.iter().take(MAX_CONDITIONS + 1) {
+    for text in texts.iter().take(MAX_CONDITIONS + 1) {
         conditions.extend(Condition::parse_all(text)?);
     }
     Ok(conditions)
 }
 
-fn parse_probe(command: &Command<'_>, previous: Option<&Probe>) -> Result<Option<Probe>> {
-    let headers = Vec::from_iter(list(command, "header")?.into_iter().map(String::from));
-    let is_insecure = command.flag("insecure")? == Some(true);
-    match command.text("probe")? {
-        Some(address) => Probe::parse(&address, &headers, is_insecure, previous)
-            .map(Some)
-            .map_err(|invalid| ProtocolError::bad_argument(invalid.0)),
-        None if headers.is_empty() && !is_insecure => Ok(None),
-        None => Err(ProtocolError::bad_argument(
-            "header and insecure are options of a probe, such as probe=https://example.org",
-        )),
-    }
-}
-
-/// Checks that a monitor's criteria fit its scope and each other.
-fn check_criteria(monitor: &Monitor) -> Result<()> {
-    let mut keys = Vec::from_iter(monitor.conditions().map(|condition| &condition.key));
+/// Checks that a monitor's conditions fit its source and each other.
+fn check_conditions(definition: &MonitorDefinition) -> Result<()> {
+    let mut keys = Vec::from_iter(definition.conditions().map(|condition| &condition.key));
     keys.sort_unstable();
-    let exclusions = &monitor.criteria.exclusions;
-    let is_pattern = monitor.scope == Scope::Pattern;
     let message = if keys.len() > MAX_CONDITIONS {
         format!("a monitor can have at most {MAX_CONDITIONS} conditions")
     } else if keys.windows(2).any(|pair| pair[0] == pair[1]) {
-        "a condition is given twice; a warning needs another limit".to_owned()
-    } else if exclusions.len() > MAX_EXCLUSIONS {
-        format!("a monitor can exclude at most {MAX_EXCLUSIONS} channels or patterns")
-    } else if !is_pattern && !exclusions.is_empty() {
-        "exclude needs a pattern, such as zigbee2mqtt/+".to_owned()
-    } else if is_pattern && monitor.is_probe() {
-        "a probe needs one channel for its readings, such as web.shop".to_owned()
+        "the monitor would have a condition twice; a warning needs another limit, or remove the \
+         other one with off"
+            .to_owned()
     } else {
-        return probes::check_fields(monitor);
+        return probes::check_fields(definition);
     };
     Err(ProtocolError::bad_argument(message))
 }
 
-fn parse_schedule(command: &Command<'_>, monitor: &mut Monitor) -> Result<()> {
-    let second = Duration::from_secs(1);
-    let is_probe = monitor.is_probe();
-    let min_every = if is_probe { MIN_PROBE_INTERVAL } else { second };
-    let every_s = arguments::seconds(command, "every", min_every)?;
-    let grace_s = arguments::seconds(command, "grace", second)?;
-    let cron = command.text("cron")?;
-    let tz = command.text("tz")?;
-    if every_s.is_some() && cron.is_some() || cron.is_none() && tz.is_some() {
+/// Returns `None` for a monitor that has only conditions.
+fn parse_schedule(spec: &MonitorSpec) -> Result<Option<MonitorSchedule>> {
+    if spec.every.is_some() && spec.cron.is_some() || spec.cron.is_none() && spec.tz.is_some() {
         return Err(ProtocolError::bad_argument(
-            "give either an interval, as in every=1d, or a cron expression with an optional time \
-             zone, as in cron=\"30 2 * * *\" tz=Europe/Berlin",
+            "give either an interval, such as 1d, or a cron expression with an optional time zone",
         ));
     }
-
-    if is_probe {
-        if cron.is_some() || grace_s.is_some() {
+    if spec.probe.is_some() {
+        if spec.cron.is_some() || spec.grace.is_some() {
             return Err(ProtocolError::bad_argument(
-                "a probe takes no cron or grace; use every=5m for its interval, and for=10m to \
-                 tolerate failures",
+                "a probe takes no cron expression or grace period; it has an interval, and a time \
+                 for which it tolerates failures",
             ));
         }
-        monitor.every_s = every_s.or(Some(DEFAULT_PROBE_EVERY_S));
-        monitor.grace_s = PROBE_GRACE_S;
-    } else if every_s.is_some() || cron.is_some() || monitor.conditions().next().is_none() {
-        monitor.every_s = every_s.or(cron.is_none().then_some(DEFAULT_EVERY_S));
-        monitor.cron = cron.map(|cron| cron.split_whitespace().collect::<Vec<_>>().join(" "));
-        monitor.tz = tz.map(Into::into);
-        monitor.grace_s =
-            grace_s.unwrap_or(every_s.map_or(DEFAULT_GRACE_S, |it| it.min(DEFAULT_GRACE_S)));
-    } else if grace_s.is_some() {
-        return Err(ProtocolError::bad_argument(
-            "grace needs every or cron; to tolerate a bad value for a while, use for=10m",
-        ));
-    } else {
-        monitor.inherits_schedule = monitor.scope == Scope::Channel;
+        let every_s = seconds_within("every", spec.every, MIN_PROBE_INTERVAL..=MAX_ALERT_TIME)?;
+        return Ok(Some(MonitorSchedule {
+            times: Recurrence::Every(every_s.unwrap_or(DEFAULT_PROBE_EVERY_S)),
+            grace_s: PROBE_GRACE_S,
+        }));
     }
-    Ok(())
+
+    let every_s = seconds_within("every", spec.every, SECOND..=MAX_ALERT_TIME)?;
+    let grace_s = seconds_within("grace", spec.grace, SECOND..=MAX_ALERT_TIME)?;
+    let times = match (every_s, &spec.cron) {
+        (Some(every_s), _) => Recurrence::Every(every_s),
+        (None, Some(expression)) => Recurrence::Cron {
+            expression: Vec::from_iter(expression.split_whitespace()).join(" "),
+            tz: spec.tz.clone(),
+        },
+        _ if spec.expect.is_empty() && spec.warn.is_empty() => Recurrence::Every(DEFAULT_EVERY_S),
+        _ if grace_s.is_none() => return Ok(None),
+        _ => {
+            return Err(ProtocolError::bad_argument(
+                "a grace period needs an interval or a cron expression; to tolerate a bad value, \
+                 say for how long it may last",
+            ));
+        }
+    };
+    let grace_s = grace_s.unwrap_or(default_grace_s(every_s));
+    Ok(Some(MonitorSchedule { times, grace_s }))
 }
 
-/// Validates a monitor's cron expression, and normalizes its time zone. This can block.
-pub(super) fn resolve_cron(mut monitor: Monitor) -> Result<Monitor> {
-    let zone = Zone::get(monitor.tz.as_deref())?;
-    monitor.tz = Some(zone.name().to_owned());
-    let expression = monitor.cron.as_deref().unwrap_or_default();
+/// Validates a cron expression, and returns the normalized name of its time zone. This can block.
+pub(super) fn resolve_cron(expression: &str, tz: Option<&str>) -> Result<String> {
+    let zone = Zone::get(tz)?;
+    let name = zone.name().to_owned();
     CronSchedule::validate(expression, zone, clock::timestamp())?;
-    Ok(monitor)
+    Ok(name)
 }

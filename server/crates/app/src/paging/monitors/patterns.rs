@@ -1,16 +1,19 @@
 //! The monitors of patterns, and their effect on the channels that they cover.
 //!
 //! A covered channel has a row in `monitor` like any other: its own monitor's, or one of
-//! [`Scope::Device`], which is created once a pattern has something to check there. Each load of a row
-//! is followed by [`PatternMonitors::apply`], so changing a pattern need not rewrite the rows.
+//! [`MonitorSource::Covered`], which is created once a pattern has something to check there. A row
+//! becomes a monitor only through [`PatternMonitors::complete`], so changing a pattern need not
+//! rewrite the rows.
 
-use super::db::{self, Monitor, Scope};
+use super::db::{self, MonitorRow};
+use super::definition::{MonitorDefinition, MonitorSource};
+use super::monitor::Monitor;
 use super::rules::Rule;
 use crate::context::usage::{self, StoredResource, StoredUsage};
 use crate::paging::alerts;
 use hubbub_broker::PrivateChannels;
 use hubbub_shared::Timestamp;
-use hubbub_shared::message::alert::{DEFAULT_ALERT_PRIORITY, HEARTBEAT_KEY};
+use hubbub_shared::message::alert::HEARTBEAT_KEY;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::limits::{
     MAX_DEVICES_PER_TENANT, MAX_MONITORS, MAX_MONITORS_PER_TENANT,
@@ -24,12 +27,15 @@ use std::sync::Arc;
 /// The monitors of all patterns.
 pub(crate) struct PatternMonitors {
     /// The most specific come first.
-    monitors: Vec<(Pattern, Monitor)>,
+    monitors: Vec<(Pattern, MonitorDefinition)>,
     private: Arc<PrivateChannels>,
 }
 
 impl PatternMonitors {
-    pub(crate) fn new(monitors: Vec<Monitor>, private: Arc<PrivateChannels>) -> PatternMonitors {
+    pub(crate) fn new(
+        monitors: Vec<MonitorDefinition>,
+        private: Arc<PrivateChannels>,
+    ) -> PatternMonitors {
         let mut monitors: Vec<_> = monitors
             .into_iter()
             .filter_map(|monitor| Some((Pattern::parse(&monitor.channel).ok()?, monitor)))
@@ -51,55 +57,61 @@ impl PatternMonitors {
     }
 
     /// Returns the monitors that cover a channel, the most specific first.
-    pub(crate) fn covering(&self, channel: &str) -> Vec<&Monitor> {
+    pub(crate) fn covering(&self, channel: &str) -> Vec<&MonitorDefinition> {
         let covering = (self.monitors.iter())
             .filter(|(pattern, monitor)| pattern.matches(channel) && self.covers(monitor, channel));
         covering.map(|(_, monitor)| monitor).collect()
     }
 
     /// Returns `true` if the monitor of a pattern covers a channel that the pattern matches.
-    pub(crate) fn covers(&self, monitor: &Monitor, channel: &str) -> bool {
-        let mut exclusions = monitor.criteria.exclusions.iter();
+    pub(crate) fn covers(&self, monitor: &MonitorDefinition, channel: &str) -> bool {
+        let mut exclusions = monitor.source.exclusions().iter();
         !self.private.contains(channel) && !exclusions.any(|it| it.matches(channel))
     }
 
-    /// Sets the rules of a channel's monitor: its own, and those of all patterns that cover it. If
-    /// it has no schedule of its own, it gets that of the most specific pattern with one.
-    pub(crate) fn apply(&self, monitor: &mut Monitor, now: Timestamp) {
-        let covering = match monitor.scope {
-            Scope::Channel | Scope::Device => self.covering(&monitor.channel),
-            Scope::Pattern | Scope::Forgotten => Vec::new(),
+    /// Returns the monitor of a row, with the rules of all patterns that cover it. If it has no
+    /// schedule of its own, it gets that of the most specific pattern with one.
+    pub(crate) fn complete(&self, row: MonitorRow, now: Timestamp) -> Monitor {
+        let MonitorRow {
+            mut definition,
+            mut state,
+        } = row;
+        let covering = match definition.source {
+            MonitorSource::Pattern { .. } | MonitorSource::Forgotten => Vec::new(),
+            _ => self.covering(&definition.channel),
         };
-        if monitor.scope == Scope::Device && covering.is_empty() {
-            monitor.scope = Scope::Forgotten;
-        }
-
-        let mut scheduler = None;
-        if monitor.inherits_schedule {
-            scheduler = covering.iter().copied().find(|it| it.has_schedule());
-            monitor.set_schedule(scheduler.unwrap_or(&Monitor::default()), now);
-        }
-        if let Some(scheduler) = scheduler
-            && monitor.scope == Scope::Device
-        {
-            monitor.priority = scheduler.priority;
-        }
-
-        monitor.rules = monitor.own_rules();
-        for pattern in covering {
-            for rule in pattern.own_rules() {
-                let rule = Rule {
-                    pattern: Some(pattern.channel.clone()),
-                    is_probed: monitor.is_probe(),
-                    is_scheduled: scheduler.is_some_and(|it| it.channel == pattern.channel),
-                    ..rule
-                };
-                add_rule(&mut monitor.rules, rule);
+        let scheduler = match definition.schedule {
+            Some(_) => None,
+            None => (covering.iter().copied()).find(|pattern| pattern.schedule.is_some()),
+        };
+        state.set_schedule(scheduler.unwrap_or(&definition).schedule.as_ref(), now);
+        if definition.source == MonitorSource::Covered {
+            if covering.is_empty() {
+                definition.source = MonitorSource::Forgotten;
+            } else if let Some(scheduler) = scheduler {
+                definition.priority = scheduler.priority;
             }
         }
-        let rules = &monitor.rules;
-        let states = &mut monitor.verdicts.rules;
+
+        let mut rules = definition.rules();
+        for pattern in covering {
+            for rule in pattern.rules() {
+                let rule = Rule {
+                    pattern: Some(pattern.channel.clone()),
+                    is_probed: definition.is_probe(),
+                    is_scheduled: scheduler.is_some_and(|other| other.channel == pattern.channel),
+                    ..rule
+                };
+                add_rule(&mut rules, rule);
+            }
+        }
+        let states = &mut state.verdicts.rules;
         states.retain(|key, state| state.is_open || rules.iter().any(|rule| rule.key() == key));
+        Monitor {
+            definition,
+            state,
+            rules,
+        }
     }
 
     /// Stores the row of a new device, if any pattern that covers it has room. Returns `false`
@@ -109,36 +121,26 @@ impl PatternMonitors {
         sql: &mut dyn HubLock,
         device: &mut Monitor,
     ) -> Result<bool, Error> {
-        let covering = self.covering(&device.channel);
+        let Monitor {
+            definition, state, ..
+        } = device;
+        let covering = self.covering(&definition.channel);
         for pattern in &covering {
-            device.tenant = device_tenant(&pattern.channel, pattern.tenant);
+            definition.tenant = device_tenant(&pattern.channel, pattern.tenant);
             if has_room(sql, &pattern.channel, pattern.tenant)? {
                 // The device takes over the alert of a deleted monitor, so that a monitor resolves it.
-                device.is_down = device.has_schedule()
-                    && alerts::db::unresolved(sql, &device.channel, HEARTBEAT_KEY)?.is_some();
-                db::create(sql, device)?;
+                state.is_down = state.schedule.is_some()
+                    && alerts::db::unresolved(sql, &definition.channel, HEARTBEAT_KEY)?.is_some();
+                db::create(sql, definition)?;
+                db::update(sql, definition, state)?;
                 db::clear_left_out(sql, &pattern.channel)?;
                 return Ok(true);
             }
         }
         for pattern in covering {
-            db::set_left_out(sql, &pattern.channel, &device.channel)?;
+            db::set_left_out(sql, &pattern.channel, &definition.channel)?;
         }
         Ok(false)
-    }
-}
-
-/// Returns the row of a channel that has no monitor of its own, before its first reading.
-pub(crate) fn new_device(channel: &str, now: Timestamp) -> Monitor {
-    Monitor {
-        channel: channel.to_owned(),
-        scope: Scope::Device,
-        counts_activity: true,
-        inherits_schedule: true,
-        priority: DEFAULT_ALERT_PRIORITY,
-        created_at: now,
-        armed_at: now,
-        ..Monitor::default()
     }
 }
 

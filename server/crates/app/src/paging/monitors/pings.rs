@@ -3,7 +3,8 @@
 //!
 //! A ping is an ordinary message. The monitor changes when that message is committed.
 
-use super::db::{self, Monitor};
+use super::db;
+use super::definition::MonitorDefinition;
 use super::record::Source;
 use crate::accounts::db::acl::SecretName;
 use crate::accounts::ownership::check_reuse;
@@ -116,7 +117,9 @@ impl Server {
         // The secret includes the channel, so that a valid key with a mistyped channel is not
         // reported as a revoked ping URL.
         let secret = format!("{key}/{channel}");
-        let is_match = |it: &Monitor| !key.is_empty() && constant_time_eq(&it.ping_key, key);
+        let is_match = |monitor: &MonitorDefinition| {
+            !key.is_empty() && constant_time_eq(&monitor.ping_key, key)
+        };
         let Some(monitor) = monitor.filter(is_match) else {
             self.accounts.acl.record_rejection(&secret);
             return Ok(None);
@@ -218,15 +221,17 @@ impl Server {
         self.publish_message(ping, turn)
     }
 
-    async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<Monitor>> {
+    async fn load_monitor(&self, channel: &str, tenant: u64) -> Result<Option<MonitorDefinition>> {
         let channel = channel.to_owned();
         self.require_shared_database()?;
         let store = &self.store;
-        store.query(tenant, move |sql| db::get(sql, &channel)).await
+        store
+            .query(tenant, move |sql| db::definition(sql, &channel))
+            .await
     }
 }
 
-fn require_owner(monitor: &Monitor) -> Result<Principal> {
+fn require_owner(monitor: &MonitorDefinition) -> Result<Principal> {
     let owner = monitor.owner.clone();
     owner.ok_or_else(|| ProtocolError::new(Code::Internal, "the monitor's owner is corrupt"))
 }

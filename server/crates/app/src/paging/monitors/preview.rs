@@ -1,9 +1,10 @@
 //! The reading by which `monitor add` shows its verdict at once.
 
 use super::condition::Reading;
-use super::db::{self, Monitor};
+use super::db;
+use super::definition::MonitorDefinition;
+use super::monitor::Monitor;
 use super::readings::{Arrival, Readings};
-use super::record;
 use crate::context::{OwnedCall, Result, format_time};
 use crate::history;
 use hubbub_auth::records::Role;
@@ -14,6 +15,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::delivery::ReadingInfo;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SHORT_TEXT_BYTES};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::messages::channels;
 use std::collections::BTreeSet;
@@ -32,7 +34,7 @@ pub(super) struct Preview {
     pub reading: ReadingInfo,
     /// Set if the reading is from a person's account. The history does not show whether a monitor
     /// would have counted it.
-    pub warning: Option<String>,
+    pub warning: Option<Warning>,
     readings: Readings,
 }
 
@@ -41,7 +43,7 @@ impl Preview {
     /// pattern, preferably one with a usable value. Fails with `storage`.
     pub(super) async fn latest(
         call: &OwnedCall,
-        monitor: &Monitor,
+        monitor: &MonitorDefinition,
         channel: &str,
     ) -> Result<Option<Preview>> {
         let conditions = Vec::from_iter(monitor.conditions());
@@ -84,11 +86,11 @@ impl Preview {
             .account(&message.from)
             .map(|it| it.role);
         let warning = matches!(role, Some(Role::Member | Role::Admin)).then(|| {
-            format!(
+            WarningCode::NoEffect.saying(format!(
                 "this message is from {}, a person, so the monitor waits for the next reading; a \
                  person's messages count only over MQTT, NATS or mail, or with a restricted token",
                 message.from
-            )
+            ))
         });
         Ok(Some(Preview {
             reading,
@@ -98,7 +100,7 @@ impl Preview {
     }
 
     /// Runs one check of a probe. Fails with `too-many` if the system cannot create a thread.
-    pub(super) async fn check(call: &OwnedCall, monitor: &Monitor) -> Result<Preview> {
+    pub(super) async fn check(call: &OwnedCall, monitor: &MonitorDefinition) -> Result<Preview> {
         let check = call.server.check(Arc::new(monitor.clone()));
         let check = call.wait(check).await??;
         let mut readings = Readings::default();
@@ -119,13 +121,15 @@ impl Preview {
     /// has arrived before its monitor.
     pub(super) fn apply(&self, monitor: &mut Monitor, now: Timestamp) {
         let mut readings = self.readings.clone();
-        let states = &monitor.verdicts.rules;
+        let states = &monitor.state.verdicts.rules;
         if !states.is_empty() {
             // The monitor knows its latest reading better than the history does.
-            readings.unusable.clone_from(&monitor.verdicts.unusable);
+            readings
+                .unusable
+                .clone_from(&monitor.state.verdicts.unusable);
         }
         readings.spans.retain(|key, _| !states.contains_key(&**key));
-        record::apply_verdicts(monitor, &readings, |_| now);
+        monitor.judge(&readings, |_| now);
     }
 }
 
@@ -134,7 +138,7 @@ impl Preview {
 /// forgotten. Fails with `storage`.
 pub(super) async fn judge_devices(
     call: &Arc<OwnedCall>,
-    monitor: &Monitor,
+    monitor: &MonitorDefinition,
     is_new: bool,
 ) -> Result<()> {
     let server = &call.server;

@@ -4,7 +4,7 @@
 //! 1998), so that only those of a lost server move. Each check has a thread of its own.
 
 use super::condition::{Condition, Observation, Reading};
-use super::db::Monitor;
+use super::definition::{MonitorDefinition, MonitorSchedule};
 use super::readings::{Arrival, Readings};
 use super::rules::{CERTIFICATE_KEY, PROBE_KEY};
 use crate::context::{Result, Server};
@@ -14,7 +14,7 @@ use futures::future::{AbortHandle, FutureExt, abortable};
 use hubbub_auth::digest;
 use hubbub_broker::Item;
 use hubbub_net::rt;
-use hubbub_notify::probe::CheckOutcome;
+use hubbub_notify::probe::{CheckOutcome, Probe};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
@@ -84,7 +84,7 @@ impl JudgedCheck {
 /// Keeps a task running for each probe of this server, until the server drains.
 pub(crate) async fn run(server: Arc<Server>) {
     let cache = &server.effects.monitors;
-    let mut tasks = HashMap::<String, (Arc<Monitor>, AbortHandle)>::new();
+    let mut tasks = HashMap::<String, (Arc<MonitorDefinition>, AbortHandle)>::new();
     let own_name = Arc::<str>::from(server.cluster.name.as_str());
     let mut applied = None;
     let mut next_start = clock::now();
@@ -107,7 +107,7 @@ pub(crate) async fn run(server: Arc<Server>) {
                 }
                 if old
                     .get(&channel)
-                    .is_some_and(|(it, _)| is_same_probe(it, &monitor))
+                    .is_some_and(|(running, _)| *running == monitor)
                 {
                     tasks.extend(old.remove_entry(&channel));
                     continue;
@@ -128,14 +128,11 @@ pub(crate) async fn run(server: Arc<Server>) {
     }
 }
 
-fn is_same_probe(old: &Monitor, new: &Monitor) -> bool {
-    old.created_at == new.created_at && old.every_s == new.every_s && old.criteria == new.criteria
-}
-
 /// Checks one address at its interval, starting at `due_at`. Never returns.
-async fn repeat(server: Arc<Server>, monitor: Arc<Monitor>, mut due_at: Instant) {
-    let every = Duration::from_secs(monitor.every_s.unwrap_or_default());
-    let tolerance = Duration::from_secs(monitor.criteria.for_s);
+async fn repeat(server: Arc<Server>, monitor: Arc<MonitorDefinition>, mut due_at: Instant) {
+    let every_s = monitor.schedule.as_ref().and_then(MonitorSchedule::every_s);
+    let every = Duration::from_secs(every_s.unwrap_or_default());
+    let tolerance = Duration::from_secs(monitor.for_s);
     let mut last_faults = None;
     loop {
         rt::sleep(due_at.saturating_duration_since(clock::now())).await;
@@ -168,11 +165,13 @@ async fn repeat(server: Arc<Server>, monitor: Arc<Monitor>, mut due_at: Instant)
 impl Server {
     /// Checks the address of a monitor, which must be a probe. Takes up to 10 seconds. Fails with
     /// `too-many` if the system cannot create a thread.
-    pub(super) async fn check(self: &Arc<Self>, monitor: Arc<Monitor>) -> Result<JudgedCheck> {
+    pub(super) async fn check(
+        self: &Arc<Self>,
+        monitor: Arc<MonitorDefinition>,
+    ) -> Result<JudgedCheck> {
         let delivery = self.delivery.clone();
         let check = rt::unblock_alone("probe", move || {
-            let probe = monitor.criteria.probe.as_ref();
-            let probe = probe.expect("the caller passes a probe");
+            let probe = monitor.source.probe().expect("the caller passes a probe");
             let wants_body = monitor.conditions().any(is_about_body);
             let outcome = delivery.sender.check(probe, wants_body);
             judge(&monitor, outcome, clock::timestamp())
@@ -227,8 +226,8 @@ fn is_about_body(condition: &Condition) -> bool {
 
 /// Fails with `bad-argument` if a monitor is a probe, and a condition names a field that its checks
 /// never have.
-pub(super) fn check_fields(monitor: &Monitor) -> Result<()> {
-    let Some(probe) = &monitor.criteria.probe else {
+pub(super) fn check_fields(monitor: &MonitorDefinition) -> Result<()> {
+    let Some(probe) = monitor.source.probe() else {
         return Ok(());
     };
     for condition in monitor.conditions() {
@@ -249,7 +248,7 @@ pub(super) fn check_fields(monitor: &Monitor) -> Result<()> {
 }
 
 /// Judges an outcome by the monitor's own rules. If the check has failed, the others are suspended.
-fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedCheck {
+fn judge(monitor: &MonitorDefinition, outcome: CheckOutcome, now: Timestamp) -> JudgedCheck {
     let error = outcome
         .error
         .or_else(|| status_error(monitor, outcome.status?));
@@ -272,7 +271,7 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
     }
 
     // An insecure probe accepts an expired certificate, so it gives no warning either.
-    let is_insecure = monitor.criteria.probe.iter().any(|it| it.is_insecure());
+    let is_insecure = monitor.source.probe().is_some_and(Probe::is_insecure);
     let remaining = certificate.and_then(|validity| expires_soon(validity, now));
     let expiry = if is_insecure { None } else { remaining };
     let expiry = observe_fault(expiry.map(approximate_duration));
@@ -288,7 +287,7 @@ fn judge(monitor: &Monitor, outcome: CheckOutcome, now: Timestamp) -> JudgedChec
             condition.judge(&fields)
         };
         if let Some(fault) = observation.as_ref().filter(|it| !it.holds)
-            && monitor.criteria.expect.contains(condition)
+            && monitor.expect.contains(condition)
         {
             reading.ok = false;
             reading.error = Some(condition.describe_fault(fault));
@@ -316,13 +315,13 @@ fn observe_fault(fault: Option<String>) -> Observation {
 }
 
 /// Returns why an HTTP status fails the check. It must be 2xx, unless a condition names it.
-fn status_error(monitor: &Monitor, status: u16) -> Option<String> {
+fn status_error(monitor: &MonitorDefinition, status: u16) -> Option<String> {
     let names_status = |condition: &&Condition| condition.field.as_deref() == Some("status");
     if monitor.conditions().find(names_status).is_none() {
         return (!(200..300).contains(&status)).then(|| format!("The answer has status {status}"));
     }
     let status = status.to_string();
-    let mut expectations = monitor.criteria.expect.iter().filter(names_status);
+    let mut expectations = monitor.expect.iter().filter(names_status);
     expectations.find_map(|condition| {
         let observation = condition.judge_field(&Reading::new(&status), None)?;
         (!observation.holds).then(|| format!("The {}", condition.describe_fault(&observation)))

@@ -4,17 +4,18 @@
 //! are recorded later, by [`super::activity`].
 
 use super::cache::MonitorCache;
-use super::db::{self, Monitor, Scope};
-use super::patterns::{PatternMonitors, new_device};
+use super::db::{self, MonitorRow};
+use super::definition::MonitorDefinition;
+use super::monitor::{Monitor, State};
+use super::patterns::PatternMonitors;
 use super::readings::{Arrival, Readings};
-use super::rules::{PROBE_KEY, Rule};
-use super::state::{self, Signal};
+use super::rules::Rule;
+use super::state::{self, Signal, Step};
 use crate::paging::delivery::Wakeups;
 use crate::queues::job::Envelope;
 use hubbub_broker::Item;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::HEARTBEAT;
-use hubbub_shared::message::id::Hlc;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, HubLock, Transaction};
 use std::collections::{BTreeMap, HashMap};
@@ -59,7 +60,10 @@ pub(crate) fn messages(
     let stored = db::find(sql, channel)?;
     let mut items = messages.iter().map(|(_, item)| item);
     let has_readings = items.any(|item| source.is_reading(item) && !item.payload.is_empty());
-    if stored.as_ref().map_or(!has_readings, Monitor::is_probe) {
+    if stored
+        .as_ref()
+        .map_or(!has_readings, |row| row.definition.is_probe())
+    {
         return Ok(());
     }
     let now = hubbub_store::now(sql)?;
@@ -70,7 +74,7 @@ pub(crate) fn messages(
     let conditions = Vec::from_iter(rules.iter().filter_map(Rule::condition));
     for (envelope, item) in messages {
         let monitor = &mut change.monitor;
-        let is_judged = source != Source::Ping || monitor.counts_activity;
+        let is_judged = source != Source::Ping || !monitor.definition.source.is_job();
         if is_judged && source.is_reading(item) {
             let at = Arrival {
                 instant: clock::now(),
@@ -79,14 +83,14 @@ pub(crate) fn messages(
             let mut readings = Readings::default();
             readings.judge(&conditions, &item.payload.to_text(), at);
             readings.alive_at = Some(at.instant);
-            apply_verdicts(monitor, &readings, |_| now);
+            let reported_at = monitor.judge(&readings, |_| now);
             // The row is written anyway, so it can also tell which rules an earlier reading that is
             // still unsaved must leave alone.
             for key in readings.spans.keys() {
-                let state = monitor.verdicts.rules.entry(key.to_string());
+                let state = monitor.state.verdicts.rules.entry(key.to_string());
                 state.and_modify(|state| state.hlc = at.hlc);
             }
-            if last_report(monitor, &readings).is_none() {
+            if reported_at.is_none() {
                 continue;
             }
         }
@@ -94,7 +98,7 @@ pub(crate) fn messages(
         let signal = match (headers.get(HEARTBEAT).as_deref(), source) {
             // A failure counts from any source, because its publisher could also open the alert
             // directly.
-            (Some("fail"), _) if monitor.scope == Scope::Channel => Signal::Failure,
+            (Some("fail"), _) if monitor.definition.source.is_channel() => Signal::Failure,
             (Some("start"), Source::Ping) => Signal::Start,
             (Some("success"), Source::Ping) => Signal::Success,
             (Some("success") | None, Source::Program) => Signal::Activity,
@@ -115,7 +119,7 @@ pub(super) fn readings(
     let patterns = cache.current_patterns(sql)?;
     let stored = db::load(sql, &Vec::from_iter(by_channel.keys().cloned()))?;
     let mut stored: HashMap<_, _> = (stored.into_iter())
-        .map(|monitor| (monitor.channel.clone(), monitor))
+        .map(|row| (row.definition.channel.clone(), row))
         .collect();
     let now = hubbub_store::now(sql)?;
     let instant = clock::now();
@@ -129,12 +133,11 @@ pub(super) fn readings(
         }
         let mut change = Change::new(&patterns, channel, row, now);
         let monitor = &mut change.monitor;
-        if monitor.is_probe() != readings.is_probe {
+        if monitor.definition.is_probe() != readings.is_probe {
             continue;
         }
-        apply_verdicts(monitor, readings, to_database_time);
-        if let Some(at) = last_report(monitor, readings) {
-            change.is_urgent |= state::record_activity(monitor, to_database_time(at), now);
+        if let Some(at) = monitor.judge(readings, to_database_time) {
+            change.is_urgent |= state::record_activity(monitor, at, now);
         }
         if change.is_steady() {
             steady.push(change.monitor);
@@ -145,97 +148,33 @@ pub(super) fn readings(
     db::update_times(sql, &steady)
 }
 
-/// Applies readings to a monitor's rules.
-pub(super) fn apply_verdicts(
-    monitor: &mut Monitor,
-    readings: &Readings,
-    to_database_time: impl Fn(Instant) -> Timestamp,
-) {
-    let judged_hlc = unless_ahead(monitor.judged_hlc);
-    let states = &mut monitor.verdicts.rules;
-    for rule in &monitor.rules {
-        for span in readings.spans.get(rule.key()).into_iter().flatten() {
-            let state = states.entry(rule.key().to_owned()).or_default();
-            // Another server, or a commit, may have recorded a later reading first.
-            if span.end.hlc < judged_hlc.max(unless_ahead(state.hlc)) && state.verdict.is_some() {
-                state.observe_late(rule, span);
-            } else {
-                let period = to_database_time(span.start)..to_database_time(span.end.instant);
-                state.observe(rule, span, period);
-            }
-        }
-    }
-    // A failed check suspends the other rules, so their faults must last anew afterwards.
-    if states.get(PROBE_KEY).is_some_and(|it| it.fault().is_some()) {
-        states.retain(|key, state| key == PROBE_KEY || state.is_open || state.unreported.is_some());
-    }
-
-    let latest = monitor
-        .active_rules()
-        .map(|(rule, _)| readings.last_usable(rule.key()));
-    let complete_hlc = latest.map(|at| at.map_or(Hlc::ZERO, |at| at.hlc)).min();
-    monitor.judged_hlc = judged_hlc.max(complete_hlc.unwrap_or_default());
-
-    let needs_value = monitor.conditions().count() + required_rules(monitor).count() > 0;
-    let unusable = needs_value.then_some(readings.unusable.as_ref()).flatten();
-    // The first description is kept, so that further unusable readings write nothing.
-    if monitor.verdicts.unusable.is_some() != unusable.is_some() {
-        monitor.verdicts.unusable = unusable.cloned();
-    }
-}
-
-/// Returns zero in place of an ID from a clock that is or was ahead of this server's.
-fn unless_ahead(hlc: Hlc) -> Hlc {
-    if hlc.timestamp() > clock::timestamp() {
-        Hlc::ZERO
-    } else {
-        hlc
-    }
-}
-
-/// Returns the rules for one of which a reading should have a usable value.
-fn required_rules(monitor: &Monitor) -> impl Iterator<Item = &Rule> {
-    let rules = monitor.active_rules().map(|(rule, _)| rule);
-    rules.filter(|rule| rule.is_scheduled || !monitor.has_schedule())
-}
-
-/// Returns when the last sign of life arrived that had a value for any of the [`required_rules`].
-/// That of a probe must have one for all of its conditions.
-fn last_report(monitor: &Monitor, readings: &Readings) -> Option<Instant> {
-    let alive_at = readings.alive_at?;
-    if readings.is_probe && readings.unusable.is_some() {
-        return None;
-    }
-    let usable =
-        required_rules(monitor).map(|rule| Some(readings.last_usable(rule.key())?.instant));
-    let usable_at = usable.max().unwrap_or(Some(alive_at))?;
-    Some(usable_at.min(alive_at))
-}
-
 /// A monitor that is being changed, with the row that it had before.
 struct Change {
     /// `None` for a channel that has no row yet.
-    stored: Option<Monitor>,
+    stored: Option<MonitorRow>,
     monitor: Monitor,
+    /// The next step of any rule before the change.
+    rule_step: Option<(Timestamp, Step)>,
     /// Whether the monitor may have to act before its timer fires.
     is_urgent: bool,
 }
 
 impl Change {
-    /// Applies the patterns to a channel's `stored` row, or else to that of a new device.
+    /// Starts from a channel's `stored` row, or else from that of a new device.
     fn new(
         patterns: &PatternMonitors,
         channel: &str,
-        mut stored: Option<Monitor>,
+        stored: Option<MonitorRow>,
         now: Timestamp,
     ) -> Change {
-        let mut monitor = stored.clone().unwrap_or_else(|| new_device(channel, now));
-        patterns.apply(&mut monitor, now);
-        if let Some(stored) = &mut stored {
-            stored.rules.clone_from(&monitor.rules);
-        }
+        let row = stored.clone().unwrap_or_else(|| MonitorRow {
+            definition: MonitorDefinition::covered(channel, now),
+            state: State::new(now),
+        });
+        let monitor = patterns.complete(row, now);
         Change {
-            is_urgent: stored.as_ref() != Some(&monitor),
+            is_urgent: !stored.as_ref().is_some_and(|row| row.holds(&monitor)),
+            rule_step: state::next_rule_step(&monitor),
             stored,
             monitor,
         }
@@ -243,14 +182,13 @@ impl Change {
 
     /// Returns `true` if nothing has changed but what [`db::update_times`] stores.
     fn is_steady(&self) -> bool {
-        let expected = self.stored.clone().map(|stored| Monitor {
-            success_at: self.monitor.success_at,
-            judged_hlc: self.monitor.judged_hlc,
-            ..stored
+        let state = &self.monitor.state;
+        let expected = self.stored.as_ref().map(|stored| State {
+            success_at: state.success_at,
+            judged_hlc: state.judged_hlc,
+            ..stored.state.clone()
         });
-        !self.is_urgent
-            && self.monitor.success_at.is_some()
-            && expected.as_ref() == Some(&self.monitor)
+        !self.is_urgent && state.success_at.is_some() && expected.as_ref() == Some(state)
     }
 
     fn store(
@@ -260,14 +198,14 @@ impl Change {
         wakeups: &mut Wakeups,
     ) -> Result<(), Error> {
         let monitor = &mut self.monitor;
-        if let Some(stored) = &self.stored {
-            db::update(sql, monitor)?;
-            self.is_urgent |= state::next_rule_step(monitor) != state::next_rule_step(stored);
+        if self.stored.is_some() {
+            db::update(sql, &monitor.definition, &monitor.state)?;
+            self.is_urgent |= state::next_rule_step(monitor) != self.rule_step;
         } else if monitor.is_obsolete() || !patterns.add_device(sql, monitor)? {
             return Ok(());
         }
         if self.is_urgent {
-            state::wake(sql, monitor, wakeups)?;
+            state::wake(sql, &monitor.definition, wakeups)?;
         }
         Ok(())
     }

@@ -5,7 +5,9 @@
 //! keep waiting. Each rule has a state machine of its own, in [`super::rules`].
 
 use super::cron::CronSchedule;
-use super::db::{self, Monitor, Run, Scope, TIMER_QUEUE};
+use super::db::{self, MonitorRow, TIMER_QUEUE};
+use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
+use super::monitor::{Monitor, Run, State};
 use crate::paging::delivery::Wakeups;
 use crate::paging::time::Zone;
 use hubbub_broker::Item;
@@ -68,8 +70,8 @@ pub(crate) enum Step {
 pub(super) fn record_activity(monitor: &mut Monitor, at: Timestamp, now: Timestamp) -> bool {
     // Skip a message that a later one has overtaken, such as a failure. Times in the future are from
     // a clock that was ahead.
-    let last_run_at = monitor.runs.last().map(|run| run.at);
-    let last = monitor.success_at.max(last_run_at);
+    let last_run_at = monitor.state.runs.last().map(|run| run.at);
+    let last = monitor.state.success_at.max(last_run_at);
     if last.is_some_and(|last| at < last && last <= now) {
         return false;
     }
@@ -80,44 +82,51 @@ pub(super) fn record_activity(monitor: &mut Monitor, at: Timestamp, now: Timesta
 /// missed deadline or bad reading opens it again.
 pub(crate) fn rearm(
     sql: &mut dyn HubLock,
-    monitor: &mut Monitor,
+    row: &mut MonitorRow,
     key: &str,
     now: Timestamp,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
-    if key == HEARTBEAT_KEY && monitor.is_down {
-        monitor.is_down = false;
-        monitor.armed_at = now;
-        time_out_runs(monitor, now);
-    } else if let Some(state) = monitor.verdicts.rules.get_mut(key).filter(|it| it.is_open) {
-        state.is_open = false;
-        state.verdict.take_if(|verdict| !verdict.holds);
+    let state = &mut row.state;
+    if key == HEARTBEAT_KEY && state.is_down {
+        state.is_down = false;
+        state.armed_at = now;
+        time_out_runs(state, now);
+    } else if let Some(rule) = state
+        .verdicts
+        .rules
+        .get_mut(key)
+        .filter(|rule| rule.is_open)
+    {
+        rule.is_open = false;
+        rule.verdict.take_if(|verdict| !verdict.holds);
     } else {
         return Ok(());
     }
-    db::update(sql, monitor)?;
-    wake(sql, monitor, wakeups)
+    db::update(sql, &row.definition, state)?;
+    wake(sql, &row.definition, wakeups)
 }
 
 /// Corrects the times that a clock that was ahead has left in the future, and excuses an overdue run
 /// if one of the hub's `outages` explains it.
 pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now: Timestamp) {
-    let max_early_ms = match monitor.cron {
-        Some(_) => MAX_JITTER_MS,
-        None => 0,
+    let max_early_ms = if has_cron(&monitor.state) {
+        MAX_JITTER_MS
+    } else {
+        0
     };
-    if monitor.armed_at > now.add_ms(max_early_ms) {
-        monitor.armed_at = now;
+    if monitor.state.armed_at > now.add_ms(max_early_ms) {
+        monitor.state.armed_at = now;
     }
-    monitor.success_at = monitor.success_at.map(|at| at.min(now));
-    if monitor.excused_at > Some(now.add_ms(MAX_JITTER_MS + MAX_BACKOFF_MS)) {
-        monitor.excused_at = None;
+    monitor.state.success_at = monitor.state.success_at.map(|at| at.min(now));
+    if monitor.state.excused_at > Some(now.add_ms(MAX_JITTER_MS + MAX_BACKOFF_MS)) {
+        monitor.state.excused_at = None;
     }
-    for run in &mut monitor.runs {
+    for run in &mut monitor.state.runs {
         run.at = run.at.min(now);
     }
-    monitor.verdicts.failed_at = monitor.verdicts.failed_at.min(now);
-    for state in monitor.verdicts.rules.values_mut() {
+    monitor.state.verdicts.failed_at = monitor.state.verdicts.failed_at.min(now);
+    for state in monitor.state.verdicts.rules.values_mut() {
         state.since = state.since.min(now);
     }
 
@@ -133,19 +142,19 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
 /// Only one outage counts between two successes, so that frequent ones cannot hide a dead job.
 /// `outages` must be sorted.
 pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
-    let outages = &outages[outages.partition_point(|outage| outage.end <= since(monitor))..];
-    if outages.is_empty() || monitor.is_down || monitor.excused_at.is_some() {
+    let outages = &outages[outages.partition_point(|outage| outage.end <= since(&monitor.state))..];
+    if outages.is_empty() || monitor.state.is_down || monitor.state.excused_at.is_some() {
         return;
     }
-    let Some(due_at) = expected_at(monitor) else {
+    let Some(due_at) = expected_at(&monitor.state) else {
         return;
     };
-    let period_ms = due_after(monitor, due_at)
+    let period_ms = due_after(&monitor.state, due_at)
         .unwrap_or(due_at)
         .ms_since(due_at);
     let jitter_ms = MAX_JITTER_MS.min(period_ms / 10);
-    let first = started_at(monitor).unwrap_or(due_at).min(due_at);
-    let grace_ms = grace_ms(monitor);
+    let first = started_at(&monitor.state).unwrap_or(due_at).min(due_at);
+    let grace_ms = grace_ms(&monitor.state);
     let grace_end = first.add_ms(grace_ms);
     let explains = |outage: &Range<Timestamp>| {
         let covered_ms = outage.end.min(grace_end).ms_since(outage.start.max(first));
@@ -160,15 +169,15 @@ pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
         return;
     };
 
-    monitor.excused_at = Some(outage.end.add_ms(jitter_ms));
-    if !abandon_runs(monitor, outage.end, RunStatus::Excused) {
-        add_run(monitor, due_at, RunStatus::Excused, None);
+    monitor.state.excused_at = Some(outage.end.add_ms(jitter_ms));
+    if !abandon_runs(&mut monitor.state, outage.end, RunStatus::Excused) {
+        add_run(&mut monitor.state, due_at, RunStatus::Excused, None);
     }
 }
 
 /// Extends an outage by the time that a monitored device may take to reconnect.
 fn until_reconnected(monitor: &Monitor, outage: &Range<Timestamp>) -> Range<Timestamp> {
-    if !monitor.counts_activity {
+    if monitor.definition.source.is_job() {
         return outage.clone();
     }
     let backoff_ms = outage.end.ms_since(outage.start).min(MAX_BACKOFF_MS);
@@ -187,16 +196,16 @@ pub(crate) fn next_step(monitor: &Monitor, now: Timestamp) -> Step {
 /// Decides what to do about the alert for a missed deadline or a failed job.
 fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
     let deadline = deadline(monitor);
-    if let Some(failure) = &monitor.failure {
+    if let Some(failure) = &monitor.state.failure {
         return match deadline {
             Some(deadline) if now < deadline => Step::Wait(deadline),
             _ => Step::Open(failure_alert_text(failure)),
         };
     }
-    if monitor.is_down && monitor.is_passing {
+    if monitor.state.is_down && monitor.state.is_passing {
         return Step::Resolve;
     }
-    if monitor.is_down && !may_be_down(monitor) {
+    if monitor.state.is_down && !may_be_down(monitor) {
         return Step::Retire(HEARTBEAT_KEY.to_owned());
     }
 
@@ -210,21 +219,26 @@ fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
 /// Returns `false` if a monitor no longer has a reason for the alert with [`HEARTBEAT_KEY`]: a
 /// schedule, or a failure that its channel has reported.
 fn may_be_down(monitor: &Monitor) -> bool {
-    let has_failed = monitor.runs.last().map(|run| run.status) == Some(RunStatus::Failure);
-    monitor.has_schedule() || has_failed && monitor.scope == Scope::Channel
+    let has_failed = monitor.state.runs.last().map(|run| run.status) == Some(RunStatus::Failure);
+    monitor.state.schedule.is_some() || has_failed && monitor.definition.source.is_channel()
 }
 
 /// Returns the earliest step of any rule, with its due time.
 pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
-    let steps = monitor.verdicts.rules.iter().filter_map(|(key, state)| {
-        let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
-            return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
-        };
-        match state.opens_at(rule) {
-            Some(due_at) => Some((due_at, Step::OpenRule(key.clone()))),
-            None => Some((state.resolves_at(rule)?, Step::ResolveRule(key.clone()))),
-        }
-    });
+    let steps = monitor
+        .state
+        .verdicts
+        .rules
+        .iter()
+        .filter_map(|(key, state)| {
+            let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
+                return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
+            };
+            match state.opens_at(rule) {
+                Some(due_at) => Some((due_at, Step::OpenRule(key.clone()))),
+                None => Some((state.resolves_at(rule)?, Step::ResolveRule(key.clone()))),
+            }
+        });
     steps.min_by_key(|(due_at, _)| *due_at)
 }
 
@@ -235,20 +249,21 @@ fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
         let ms = deadline.ms_since(at).unsigned_abs();
         approximate_duration(Duration::from_millis(ms))
     };
-    if let Some(unusable) = &monitor.verdicts.unusable {
-        let since = since(monitor.success_at.unwrap_or(monitor.created_at));
+    if let Some(unusable) = &monitor.state.verdicts.unusable {
+        let last = monitor.state.success_at;
+        let since = since(last.unwrap_or(monitor.definition.created_at));
         return format!("No usable reading for over {since}. {unusable}");
     }
-    match (started_at(monitor), monitor.success_at) {
-        (_, at) if monitor.is_probe() => format!(
+    match (started_at(&monitor.state), monitor.state.success_at) {
+        (_, at) if monitor.definition.is_probe() => format!(
             "The hub has not checked the address for over {}",
-            since(at.unwrap_or(monitor.created_at))
+            since(at.unwrap_or(monitor.definition.created_at))
         ),
         (Some(at), _) => format!("The job has not finished after {}", since(at)),
         (None, Some(at)) => format!("No heartbeat for over {}", since(at)),
         (None, None) => format!(
             "No heartbeat since the monitor was created, over {} ago",
-            since(monitor.created_at)
+            since(monitor.definition.created_at)
         ),
     }
 }
@@ -293,7 +308,7 @@ pub(crate) fn set_timer(
         Step::Wait(until) if !monitor.is_obsolete() => Some(until),
         _ => None,
     };
-    db::set_timer(sql, monitor, due_at)
+    db::set_timer(sql, &monitor.definition, due_at)
 }
 
 /// Updates a monitor for a step whose message is being published.
@@ -301,22 +316,22 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
     match step {
         Step::Open(_) => {
             // After a reported failure, a success may already have arrived.
-            if monitor.failure.take().is_none() {
-                monitor.is_passing = false;
-                if !time_out_runs(monitor, now) {
-                    let due_at = expected_at(monitor).unwrap_or(now);
-                    add_run(monitor, due_at, RunStatus::Missed, None);
+            if monitor.state.failure.take().is_none() {
+                monitor.state.is_passing = false;
+                if !time_out_runs(&mut monitor.state, now) {
+                    let due_at = expected_at(&monitor.state).unwrap_or(now);
+                    add_run(&mut monitor.state, due_at, RunStatus::Missed, None);
                 }
             }
-            monitor.is_down = true;
+            monitor.state.is_down = true;
         }
-        Step::Resolve => monitor.is_down = false,
-        Step::Retire(key) if key == HEARTBEAT_KEY => monitor.is_down = false,
+        Step::Resolve => monitor.state.is_down = false,
+        Step::Retire(key) if key == HEARTBEAT_KEY => monitor.state.is_down = false,
         Step::Retire(key) => {
-            monitor.verdicts.rules.remove(key);
+            monitor.state.verdicts.rules.remove(key);
         }
         Step::OpenRule(key) | Step::ResolveRule(key) => {
-            let state = monitor.verdicts.rules.entry(key.clone()).or_default();
+            let state = monitor.state.verdicts.rules.entry(key.clone()).or_default();
             state.is_open = matches!(step, Step::OpenRule(_));
             state.unreported = None;
         }
@@ -327,71 +342,92 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
 /// Returns when a monitor opens its alert for a missed deadline or a failed job, unless a message
 /// arrives. Returns `None` while that alert is unresolved, and if silence is no fault.
 pub(crate) fn deadline(monitor: &Monitor) -> Option<Timestamp> {
-    if monitor.is_down {
+    if monitor.state.is_down {
         return None;
     }
-    if monitor.failure.is_some() {
-        return Some(monitor.verdicts.failed_at + Duration::from_secs(monitor.criteria.for_s));
+    if monitor.state.failure.is_some() {
+        return Some(
+            monitor.state.verdicts.failed_at + Duration::from_secs(monitor.definition.for_s),
+        );
     }
-    let expected_at = expected_at(monitor)?;
-    let earliest = started_at(monitor).map_or(expected_at, |at| at.min(expected_at));
-    Some(earliest.add_ms(grace_ms(monitor)))
+    let expected_at = expected_at(&monitor.state)?;
+    let earliest = started_at(&monitor.state).map_or(expected_at, |at| at.min(expected_at));
+    Some(earliest.add_ms(grace_ms(&monitor.state)))
 }
 
 /// Returns the state that lists show for a monitor's schedule.
 pub(crate) fn state(monitor: &Monitor, now: Timestamp) -> MonitorState {
-    let delay_ms = if monitor.is_probe() {
+    let delay_ms = if monitor.definition.is_probe() {
         PROBE_DELAY_MS
     } else {
         0
     };
-    if monitor.is_down {
+    if monitor.state.is_down {
         MonitorState::Down
-    } else if started_at(monitor).is_some() {
+    } else if started_at(&monitor.state).is_some() {
         MonitorState::Running
-    } else if expected_at(monitor).is_some_and(|at| at.add_ms(delay_ms) <= now) {
+    } else if expected_at(&monitor.state).is_some_and(|at| at.add_ms(delay_ms) <= now) {
         MonitorState::Late
-    } else if monitor.is_passing {
+    } else if monitor.state.is_passing {
         MonitorState::Up
     } else {
         MonitorState::New
     }
 }
 
-fn grace_ms(monitor: &Monitor) -> i64 {
-    monitor.grace_s as i64 * 1000
+fn grace_ms(state: &State) -> i64 {
+    let schedule = state.schedule.as_ref();
+    schedule.map_or(0, |schedule| schedule.grace_s as i64 * 1000)
 }
 
 /// Returns the time from which the schedule counts.
-fn since(monitor: &Monitor) -> Timestamp {
-    monitor
+fn since(state: &State) -> Timestamp {
+    state
         .armed_at
-        .max(monitor.success_at.unwrap_or(Timestamp::EPOCH))
+        .max(state.success_at.unwrap_or(Timestamp::EPOCH))
 }
 
 /// Returns when the next message is due.
-fn expected_at(monitor: &Monitor) -> Option<Timestamp> {
-    let excused_at = monitor.excused_at.unwrap_or(Timestamp::EPOCH);
-    due_after(monitor, since(monitor).max(excused_at))
+fn expected_at(state: &State) -> Option<Timestamp> {
+    let excused_at = state.excused_at.unwrap_or(Timestamp::EPOCH);
+    due_after(state, since(state).max(excused_at))
 }
 
 /// Returns the first time after `after` at which the schedule has a run.
-fn due_after(monitor: &Monitor, after: Timestamp) -> Option<Timestamp> {
-    let Some(cron) = &monitor.cron else {
-        let every_ms = monitor.every_s? as i64 * 1000;
-        let elapsed_ms = after.ms_since(since(monitor)).rem_euclid(every_ms);
-        return Some(after.add_ms(every_ms - elapsed_ms));
-    };
-    let zone = Zone::get(monitor.tz.as_deref()).ok()?;
-    CronSchedule::parse(cron, zone).ok()?.next_after(after)
+fn due_after(state: &State, after: Timestamp) -> Option<Timestamp> {
+    match &state.schedule.as_ref()?.times {
+        Recurrence::Every(seconds) => {
+            let every_ms = *seconds as i64 * 1000;
+            let elapsed_ms = after.ms_since(since(state)).rem_euclid(every_ms);
+            Some(after.add_ms(every_ms - elapsed_ms))
+        }
+        Recurrence::Cron { expression, tz } => {
+            let zone = Zone::get(tz.as_deref()).ok()?;
+            CronSchedule::parse(expression, zone)
+                .ok()?
+                .next_after(after)
+        }
+    }
+}
+
+fn has_cron(state: &State) -> bool {
+    matches!(
+        state.schedule,
+        Some(MonitorSchedule {
+            times: Recurrence::Cron { .. },
+            ..
+        })
+    )
 }
 
 /// Returns the due time of the cron job's run for which a success at `now` is slightly early.
-fn early_run(monitor: &Monitor, now: Timestamp) -> Option<Timestamp> {
-    monitor.cron.as_ref()?;
-    let next = due_after(monitor, now).filter(|at| at.ms_since(now) <= MAX_JITTER_MS)?;
-    let period_ms = due_after(monitor, next)?.ms_since(next);
-    let is_late_run = !monitor.is_down && expected_at(monitor)? <= now;
+fn early_run(state: &State, now: Timestamp) -> Option<Timestamp> {
+    if !has_cron(state) {
+        return None;
+    }
+    let next = due_after(state, now).filter(|at| at.ms_since(now) <= MAX_JITTER_MS)?;
+    let period_ms = due_after(state, next)?.ms_since(next);
+    let is_late_run = !state.is_down && expected_at(state)? <= now;
     (!is_late_run && next.ms_since(now) <= period_ms / 2).then_some(next)
 }
 
@@ -405,79 +441,83 @@ pub(super) fn record(
     let headers = Headers::trusted(item.headers);
     let id = headers.get(RUN_ID);
     let id = id.as_deref();
-    if monitor.is_down {
-        time_out_runs(monitor, now);
+    if monitor.state.is_down {
+        time_out_runs(&mut monitor.state, now);
     }
 
     match signal {
         Signal::Failure => {
-            finish_run(monitor, id, RunStatus::Failure, now);
-            fail(monitor, reported_failure(item).unwrap_or_default(), now);
+            finish_run(&mut monitor.state, id, RunStatus::Failure, now);
+            fail(
+                &mut monitor.state,
+                reported_failure(item).unwrap_or_default(),
+                now,
+            );
             return true;
         }
         Signal::Start => {
-            start_run(monitor, id, now);
+            start_run(&mut monitor.state, id, now);
             return true;
         }
-        Signal::Success => finish_run(monitor, id, RunStatus::Success, now),
-        Signal::Activity if monitor.counts_activity => {
+        Signal::Success => finish_run(&mut monitor.state, id, RunStatus::Success, now),
+        Signal::Activity if !monitor.definition.source.is_job() => {
             // Record only the first of consecutive successes, which would otherwise push the missed
             // runs out of the history.
-            if monitor.runs.last().map(|run| run.status) != Some(RunStatus::Success) {
-                add_run(monitor, now, RunStatus::Success, None);
+            if monitor.state.runs.last().map(|run| run.status) != Some(RunStatus::Success) {
+                add_run(&mut monitor.state, now, RunStatus::Success, None);
             }
         }
         Signal::Activity => return false,
     }
 
-    let is_tolerated = monitor.failure.is_some() && deadline(monitor) > Some(now);
+    let is_tolerated = monitor.state.failure.is_some() && deadline(monitor) > Some(now);
     if is_tolerated {
-        monitor.failure = None;
+        monitor.state.failure = None;
     }
     // A search of the schedule can be slow, so do it only once for a batch of a device's messages.
-    let is_same_batch = signal == Signal::Activity && monitor.success_at == Some(now);
-    if !is_same_batch && let Some(due_at) = early_run(monitor, now) {
-        monitor.armed_at = due_at;
+    let is_same_batch = signal == Signal::Activity && monitor.state.success_at == Some(now);
+    if !is_same_batch && let Some(due_at) = early_run(&monitor.state, now) {
+        monitor.state.armed_at = due_at;
     }
-    monitor.success_at = Some(now);
-    monitor.is_passing = true;
-    monitor.excused_at.take().is_some() || monitor.is_down || is_tolerated
+    monitor.state.success_at = Some(now);
+    monitor.state.is_passing = true;
+    monitor.state.excused_at.take().is_some() || monitor.state.is_down || is_tolerated
 }
 
-fn fail(monitor: &mut Monitor, description: String, now: Timestamp) {
-    if monitor.failure.replace(description).is_none() {
-        monitor.verdicts.failed_at = now;
+fn fail(state: &mut State, description: String, now: Timestamp) {
+    if state.failure.replace(description).is_none() {
+        state.verdicts.failed_at = now;
     }
-    monitor.is_passing = false;
+    state.is_passing = false;
 }
 
-fn running(monitor: &Monitor) -> impl Iterator<Item = &Run> {
-    let runs = monitor.runs.iter();
+fn running(state: &State) -> impl Iterator<Item = &Run> {
+    let runs = state.runs.iter();
     runs.filter(|run| run.status == RunStatus::Running)
 }
 
 /// Returns when the oldest run in progress started.
-fn started_at(monitor: &Monitor) -> Option<Timestamp> {
-    running(monitor).map(|run| run.at).min()
+fn started_at(state: &State) -> Option<Timestamp> {
+    running(state).map(|run| run.at).min()
 }
 
-fn start_run(monitor: &mut Monitor, id: Option<&str>, now: Timestamp) {
+fn start_run(state: &mut State, id: Option<&str>, now: Timestamp) {
     // A job that keeps restarting must not postpone its deadline.
-    if running(monitor).any(|run| run.id.as_deref() == id) {
+    if running(state).any(|run| run.id.as_deref() == id) {
         return;
     }
-    if running(monitor).count() < MAX_CONCURRENT_RUNS {
-        add_run(monitor, now, RunStatus::Running, id);
+    if running(state).count() < MAX_CONCURRENT_RUNS {
+        add_run(state, now, RunStatus::Running, id);
     } else {
         let description = format!("more than {MAX_CONCURRENT_RUNS} runs are in progress");
-        fail(monitor, description, now);
+        fail(state, description, now);
     }
 }
 
-fn finish_run(monitor: &mut Monitor, id: Option<&str>, status: RunStatus, now: Timestamp) {
+fn finish_run(state: &mut State, id: Option<&str>, status: RunStatus, now: Timestamp) {
     let is_match = |run: &&mut Run| run.status == RunStatus::Running && run.id.as_deref() == id;
-    let Some(run) = monitor.runs.iter_mut().find(is_match) else {
-        return add_run(monitor, now, status, None);
+    let Some(run) = state.runs.iter_mut().find(is_match) else {
+        return add_run(state, now, status, None);
     };
     run.status = status;
     run.duration_ms = u64::try_from(now.ms_since(run.at)).ok();
@@ -485,14 +525,14 @@ fn finish_run(monitor: &mut Monitor, id: Option<&str>, status: RunStatus, now: T
 }
 
 /// Ends the runs whose grace period is over. Returns `true` if there were any.
-fn time_out_runs(monitor: &mut Monitor, now: Timestamp) -> bool {
-    abandon_runs(monitor, now.sub_ms(grace_ms(monitor)), RunStatus::Timeout)
+fn time_out_runs(state: &mut State, now: Timestamp) -> bool {
+    abandon_runs(state, now.sub_ms(grace_ms(state)), RunStatus::Timeout)
 }
 
 /// Ends the runs in progress that had started by `until`. Returns `true` if there were any.
-fn abandon_runs(monitor: &mut Monitor, until: Timestamp, status: RunStatus) -> bool {
+fn abandon_runs(state: &mut State, until: Timestamp, status: RunStatus) -> bool {
     let mut has_any = false;
-    for run in &mut monitor.runs {
+    for run in &mut state.runs {
         if run.status == RunStatus::Running && run.at <= until {
             run.status = status;
             run.id = None;
@@ -502,16 +542,16 @@ fn abandon_runs(monitor: &mut Monitor, until: Timestamp, status: RunStatus) -> b
     has_any
 }
 
-fn add_run(monitor: &mut Monitor, at: Timestamp, status: RunStatus, id: Option<&str>) {
-    monitor.runs.push(Run {
+fn add_run(state: &mut State, at: Timestamp, status: RunStatus, id: Option<&str>) {
+    state.runs.push(Run {
         at,
         status,
         duration_ms: None,
         id: id.map(str::to_owned),
     });
-    let finished = monitor.runs.len() - running(monitor).count();
+    let finished = state.runs.len() - running(state).count();
     let excess = finished.saturating_sub(MAX_FINISHED_RUNS);
-    let runs = &mut monitor.runs;
+    let runs = &mut state.runs;
     let oldest = runs.extract_if(.., |run| run.status != RunStatus::Running);
     oldest.take(excess).for_each(drop);
 }
@@ -519,7 +559,7 @@ fn add_run(monitor: &mut Monitor, at: Timestamp, status: RunStatus, id: Option<&
 /// Makes a monitor's timer due.
 pub(super) fn wake(
     sql: &mut dyn HubLock,
-    monitor: &Monitor,
+    monitor: &MonitorDefinition,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
     wakeups.add_queue(TIMER_QUEUE);
@@ -537,10 +577,17 @@ mod tests {
     /// Returns a monitor that was created at time 0, and expects a message every 100 s with 10 s of
     /// grace.
     fn monitor() -> Monitor {
+        scheduled(Recurrence::Every(100), 10)
+    }
+
+    fn scheduled(times: Recurrence, grace_s: u64) -> Monitor {
         Monitor {
-            every_s: Some(100),
-            grace_s: 10,
-            ..Monitor::default()
+            definition: MonitorDefinition::default(),
+            state: State {
+                schedule: Some(MonitorSchedule { times, grace_s }),
+                ..State::default()
+            },
+            rules: Vec::new(),
         }
     }
 
@@ -595,7 +642,7 @@ mod tests {
     #[test]
     fn failures_are_tolerated_from_the_first() {
         let mut monitor = monitor();
-        monitor.criteria.for_s = 250;
+        monitor.definition.for_s = 250;
         ping(&mut monitor, "fail", 100);
         ping(&mut monitor, "success", 200);
         assert_eq!(step(&mut monitor, 200), Step::Wait(at(310)));
@@ -637,14 +684,18 @@ mod tests {
             ("* * * * *", 58, 120),
             ("* * * * *", 118, 120),
         ] {
-            let mut monitor = Monitor {
-                cron: Some(cron.to_owned()),
+            let times = Recurrence::Cron {
+                expression: cron.to_owned(),
                 tz: Some("UTC".to_owned()),
-                ..Monitor::default()
             };
+            let mut monitor = scheduled(times, 0);
             ping(&mut monitor, "success", ping_s);
             catch_up(&mut monitor, &[], at(ping_s));
-            assert_eq!(expected_at(&monitor), Some(at(expected_s)), "{ping_s}");
+            assert_eq!(
+                expected_at(&monitor.state),
+                Some(at(expected_s)),
+                "{ping_s}"
+            );
         }
     }
 
@@ -655,13 +706,16 @@ mod tests {
         for id in 1..100 {
             ping_run(&mut monitor, "success", id, 2);
         }
-        assert_eq!(monitor.runs.len(), MAX_FINISHED_RUNS + 1);
+        assert_eq!(monitor.state.runs.len(), MAX_FINISHED_RUNS + 1);
         assert_eq!(step(&mut monitor, 2), Step::Wait(at(11)));
 
         for id in 1..100 {
             ping_run(&mut monitor, "start", id, 3);
         }
-        assert_eq!(monitor.runs.len(), MAX_FINISHED_RUNS + MAX_CONCURRENT_RUNS);
+        assert_eq!(
+            monitor.state.runs.len(),
+            MAX_FINISHED_RUNS + MAX_CONCURRENT_RUNS
+        );
         assert!(matches!(step(&mut monitor, 3), Step::Open(_)));
     }
 }

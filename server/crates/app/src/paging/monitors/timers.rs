@@ -1,7 +1,8 @@
 //! Handles the due timers of monitors.
 
 use super::cache::MonitorCache;
-use super::db::{self, Monitor};
+use super::db;
+use super::monitor::Monitor;
 use super::patterns::PatternMonitors;
 use super::state::{self, Step};
 use crate::context::{Result, Server, SqlResult};
@@ -47,23 +48,20 @@ impl Server {
 
             let mut messages = Vec::new();
             for timer in &timers {
-                let Some(mut stored) = db::find(sql, timer.key.as_deref().unwrap_or_default())?
-                else {
+                let Some(stored) = db::find(sql, timer.key.as_deref().unwrap_or_default())? else {
                     queue::ack(sql, &[timer.lease])?;
                     continue;
                 };
-                let mut monitor = stored.clone();
-                patterns.apply(&mut monitor, now);
+                let mut monitor = patterns.complete(stored.clone(), now);
                 state::catch_up(&mut monitor, &outages, now);
-                stored.rules.clone_from(&monitor.rules);
-                if monitor != stored {
-                    db::update(sql, &monitor)?;
+                if !stored.holds(&monitor) {
+                    db::update(sql, &monitor.definition, &monitor.state)?;
                 }
                 match state::next_step(&monitor, now) {
                     Step::Wait(_) if monitor.is_obsolete() => {
-                        db::delete(sql, &monitor.channel)?;
+                        db::delete(sql, &monitor.definition.channel)?;
                     }
-                    Step::Wait(until) => db::set_timer(sql, &monitor, Some(until))?,
+                    Step::Wait(until) => db::set_timer(sql, &monitor.definition, Some(until))?,
                     step => messages.push(monitor_message(&cache, &monitor, step)),
                 }
             }
@@ -83,9 +81,8 @@ fn move_upcoming_timers(
     patterns: &PatternMonitors,
     now: Timestamp,
 ) -> SqlResult<()> {
-    for mut monitor in db::with_timer_in(sql, now..now + LOOKAHEAD, MAX_MOVED_TIMERS)? {
-        patterns.apply(&mut monitor, now);
-        state::set_timer(sql, &monitor, now)?;
+    for row in db::with_timer_in(sql, now..now + LOOKAHEAD, MAX_MOVED_TIMERS)? {
+        state::set_timer(sql, &patterns.complete(row, now), now)?;
     }
     Ok(())
 }
@@ -94,20 +91,20 @@ fn move_upcoming_timers(
 fn monitor_message(cache: &Arc<MonitorCache>, monitor: &Monitor, step: Step) -> HubMessage {
     let item = alert_item(monitor, &step);
     // The text of a failure is the job's output, which must not appear to come from the hub.
-    let is_relayed = matches!(step, Step::Open(_)) && monitor.failure.is_some();
-    let channel = monitor.channel.clone();
+    let is_relayed = matches!(step, Step::Open(_)) && monitor.state.failure.is_some();
+    let channel = monitor.definition.channel.clone();
     let cache = cache.clone();
-    let mut message = HubMessage::new(&monitor.channel, item, move |sql| {
-        let Some(mut monitor) = db::find(sql, &channel)? else {
+    let mut message = HubMessage::new(&monitor.definition.channel, item, move |sql| {
+        let Some(row) = db::find(sql, &channel)? else {
             return Ok(false);
         };
         let now = hubbub_store::now(sql)?;
-        cache.current_patterns(sql)?.apply(&mut monitor, now);
+        let mut monitor = cache.current_patterns(sql)?.complete(row, now);
         let is_current = state::next_step(&monitor, now) == step;
         if is_current {
             state::complete(&mut monitor, &step, now);
         }
-        db::update(sql, &monitor)?;
+        db::update(sql, &monitor.definition, &monitor.state)?;
         state::set_timer(sql, &monitor, now)?;
         Ok(is_current)
     });
@@ -120,20 +117,20 @@ fn monitor_message(cache: &Arc<MonitorCache>, monitor: &Monitor, step: Step) -> 
 /// Composes the message with which a step opens or resolves an alert.
 fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
     // Some characters of an MQTT topic, such as a dot, are percent-encoded in its channel.
-    let name = escape_text(&percent_decode_str(&monitor.channel).decode_utf8_lossy());
-    let mut priority = monitor.priority;
+    let name = escape_text(&percent_decode_str(&monitor.definition.channel).decode_utf8_lossy());
+    let mut priority = monitor.definition.priority;
     let (key, (title, text)) = match step {
         Step::Open(text) => (HEARTBEAT_KEY, (format!("{name} is down"), text.clone())),
         Step::Wait(_) => unreachable!("waiting publishes nothing"),
-        Step::Resolve if monitor.is_probe() => {
+        Step::Resolve if monitor.definition.is_probe() => {
             let text = "Checks have a result again".to_owned();
             (HEARTBEAT_KEY, (format!("{name} is checked again"), text))
         }
         Step::Resolve => {
-            let text = if monitor.counts_activity {
-                "Messages are arriving again"
-            } else {
+            let text = if monitor.definition.source.is_job() {
                 "The job has reported a success"
+            } else {
+                "Messages are arriving again"
             };
             (HEARTBEAT_KEY, (format!("{name} is up"), text.to_owned()))
         }
@@ -145,11 +142,11 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
         Step::OpenRule(key) | Step::ResolveRule(key) => {
             let rule = monitor.rules.iter().find(|rule| rule.key() == key);
             let rule = rule.expect("a step names a rule of its monitor");
-            let state = &monitor.verdicts.rules[key];
+            let state = &monitor.state.verdicts.rules[key];
             let observation = state.unreported.as_ref().or(state.verdict.as_ref());
             let observation = observation.expect("a rule acts only on a verdict");
             let (title, mut text) = rule.describe(&name, observation);
-            if let Some(probe) = &monitor.criteria.probe {
+            if let Some(probe) = monitor.definition.source.probe() {
                 text = format!("{text}\n{}", probe.public_address());
             }
             priority = rule.priority;
@@ -166,7 +163,7 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
     headers.set("priority", &priority.to_string());
     headers.set(header::STATE, state.as_str());
     headers.set(header::KEY, key);
-    if monitor.counts_activity || key != HEARTBEAT_KEY {
+    if !monitor.definition.source.is_job() || key != HEARTBEAT_KEY {
         headers.set(header::MONITOR, "true");
     }
     ItemBuf::text(text, headers)

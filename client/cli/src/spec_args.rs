@@ -1,0 +1,76 @@
+//! The options of a [`Spec`] on the command line.
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use hubbub_shared::protocol::spec::{Key, Shape, Spec};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+
+/// The options of `S` that were given. They serialize as the arguments of its command.
+#[derive(Debug, Serialize)]
+#[serde(transparent, bound = "")]
+pub(crate) struct SpecArgs<S> {
+    values: BTreeMap<&'static str, Vec<String>>,
+    #[serde(skip)]
+    spec: PhantomData<S>,
+}
+
+impl<S> SpecArgs<S> {
+    /// Returns `true` if the option with this [`Key::argument`] was given.
+    pub(crate) fn has(&self, argument: &str) -> bool {
+        self.values.contains_key(argument)
+    }
+
+    /// Returns the values of the option with this [`Key::argument`].
+    pub(crate) fn values_mut(&mut self, argument: &str) -> impl Iterator<Item = &mut String> {
+        self.values.get_mut(argument).into_iter().flatten()
+    }
+}
+
+impl<S: Spec> Args for SpecArgs<S> {
+    fn augment_args(command: Command) -> Command {
+        command.args(S::KEYS.iter().map(declare))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<S: Spec> FromArgMatches for SpecArgs<S> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = S::KEYS.iter().filter_map(|key| {
+            let values = matches.get_many::<String>(key.argument)?;
+            Some((key.argument, values.cloned().collect()))
+        });
+        Ok(SpecArgs {
+            values: given.collect(),
+            spec: PhantomData,
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.values.extend(Self::from_arg_matches(matches)?.values);
+        Ok(())
+    }
+}
+
+fn declare(key: &Key) -> Arg {
+    let check = key.check;
+    let arg = Arg::new(key.argument)
+        .long((!key.is_positional).then_some(key.name))
+        .value_name(key.placeholder)
+        .value_parser(move |text: &str| check(text).map(|()| text.to_owned()))
+        .help(key.help);
+    match key.shape {
+        Shape::Text => arg,
+        Shape::List if key.is_positional => arg.action(ArgAction::Append),
+        Shape::List => arg
+            .action(ArgAction::Append)
+            .help(format!("{}. Can be repeated", key.help)),
+        Shape::Switch => arg
+            .num_args(0..=1)
+            .require_equals(true)
+            .default_missing_value("on"),
+    }
+}

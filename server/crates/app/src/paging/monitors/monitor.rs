@@ -1,0 +1,117 @@
+//! A monitor: its definition, what it has observed, and the rules that apply to it.
+
+use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
+use super::rules::{Rule, RuleState};
+use hubbub_shared::Timestamp;
+use hubbub_shared::message::id::Hlc;
+use hubbub_shared::protocol::delivery::RunStatus;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A monitor with the effect of the patterns that cover it. See
+/// [`super::patterns::PatternMonitors::complete`].
+#[derive(Clone)]
+pub(crate) struct Monitor {
+    pub definition: MonitorDefinition,
+    pub state: State,
+    /// The monitor's own rules, and those of patterns.
+    pub rules: Vec<Rule>,
+}
+
+/// The part of a monitor that its messages and its timer change.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct State {
+    /// The schedule in effect: the monitor's own, or a pattern's. Without one, silence is no fault.
+    pub schedule: Option<MonitorSchedule>,
+    /// When the monitor was created or rescheduled, its alert was resolved by hand, or the run of an
+    /// early ping was due. The next message is expected relative to the later of this and
+    /// `success_at`.
+    pub armed_at: Timestamp,
+    /// When the last sign of life arrived.
+    pub success_at: Option<Timestamp>,
+    /// The time up to which runs are excused, if an outage has excused one since the last success.
+    pub excused_at: Option<Timestamp>,
+    /// The description of a reported failure that has not opened the alert yet.
+    pub failure: Option<String>,
+    /// Whether a sign of life has arrived since the last failure or missed deadline.
+    pub is_passing: bool,
+    /// Whether the monitor has opened its alert for a missed deadline or a failed job, and the alert
+    /// is unresolved.
+    pub is_down: bool,
+    /// The latest runs, oldest first.
+    pub runs: Vec<Run>,
+    pub verdicts: Verdicts,
+    /// Every rule has been judged by the reading with this ID, or by a later one.
+    pub judged_hlc: Hlc,
+}
+
+/// The state that a monitor derives from its readings.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Verdicts {
+    /// The state of each rule that has had a usable value, by the key of its alert.
+    pub rules: BTreeMap<String, RuleState>,
+    /// If the latest reading had no usable value, a sentence that says so.
+    pub unusable: Option<String>,
+    /// When the job first reported the [`State::failure`].
+    #[serde(rename = "failed_ms")]
+    pub failed_at: Timestamp,
+}
+
+/// A run of a monitored job. See [`hubbub_shared::protocol::delivery::RunInfo`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Run {
+    #[serde(rename = "at_ms")]
+    pub at: Timestamp,
+    pub status: RunStatus,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duration_ms: Option<u64>,
+    /// The ID that the job has given the run. It is kept only while the run is in progress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+}
+
+impl State {
+    /// Returns the state of a monitor that is created `now`.
+    pub(crate) fn new(now: Timestamp) -> State {
+        State {
+            armed_at: now,
+            ..State::default()
+        }
+    }
+
+    /// Returns `true` if any of the monitor's alerts is unresolved.
+    pub(crate) fn is_alerting(&self) -> bool {
+        self.is_down || self.verdicts.rules.values().any(|rule| rule.is_open)
+    }
+
+    /// Puts a schedule into effect. The clock restarts only if the times differ, because
+    /// configuration management adds the same monitor again and again.
+    pub(crate) fn set_schedule(&mut self, schedule: Option<&MonitorSchedule>, now: Timestamp) {
+        if self.schedule.as_ref().map(|old| &old.times) != schedule.map(|new| &new.times) {
+            self.armed_at = now;
+        }
+        self.schedule = schedule.cloned();
+    }
+}
+
+impl Monitor {
+    /// Returns the rules that apply, each with its state. Those of a pattern apply once the device
+    /// has sent their field.
+    pub(crate) fn active_rules(&self) -> impl Iterator<Item = (&Rule, Option<&RuleState>)> {
+        self.rules.iter().filter_map(|rule| {
+            let state = self.state.verdicts.rules.get(rule.key());
+            // Every device sends the whole reading.
+            let needs_no_field = self.definition.source == MonitorSource::Covered
+                && (rule.condition()).is_some_and(|condition| condition.field.is_none());
+            (rule.pattern.is_none() || state.is_some() || needs_no_field).then_some((rule, state))
+        })
+    }
+
+    /// Returns `true` if only patterns have covered the channel, and none of them checks it now.
+    pub(crate) fn is_obsolete(&self) -> bool {
+        !self.definition.source.is_explicit()
+            && self.state.schedule.is_none()
+            && self.active_rules().next().is_none()
+    }
+}

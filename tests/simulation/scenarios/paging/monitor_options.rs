@@ -1,0 +1,112 @@
+//! A second `monitor add`, which changes only the options that it names.
+
+use crate::fixture::{Fixture, NOTHING};
+use hubbub_simulation::{Receiver, SECOND, World, simulate};
+use serde_json::json;
+
+simulate!(
+    new_warning_keeps_the_condition_and_its_alert,
+    option_takes_those_that_depend_on_it_along,
+    secrets_stay_with_their_host,
+    replace_states_everything,
+    concurrent_changes_are_both_kept,
+    strangers_learn_nothing_of_the_options,
+);
+
+fn new_warning_keeps_the_condition_and_its_alert(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add freezer expect="temp < -15" priority=max"#);
+    f.reading(world, "freezer", r#"{"temp":-4,"battery":90}"#);
+    let reply = f.run(r#"monitor add freezer warn="battery > 15""#);
+    assert_eq!(
+        reply["summary"],
+        "updated the monitor of freezer: set warn to battery > 15; kept expect temp < -15, \
+         priority max"
+    );
+    assert_eq!(reply["warnings"][0]["code"], "pages-nobody");
+    world.advance(5 * SECOND);
+    assert_eq!(f.unresolved(), ["freezer temp-should-be-below--15"]);
+
+    f.run("monitor add freezer expect=off");
+    world.advance(SECOND);
+    assert_eq!(f.unresolved(), NOTHING);
+    let refusal = f.operator.call("monitor add freezer warn=off");
+    assert_eq!(refusal.code(), "bad-argument");
+}
+
+fn option_takes_those_that_depend_on_it_along(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let cron = r#"cron="0 3 * * *""#;
+    for (options, spec) in [
+        ("every=1d grace=2h", json!({ "every": "1d", "grace": "2h" })),
+        (
+            &format!("{cron} tz=Asia/Tokyo"),
+            json!({ "cron": "0 3 * * *", "tz": "Asia/Tokyo", "grace": "2h" }),
+        ),
+        (
+            "cron=@daily grace=off",
+            json!({ "cron": "@daily", "tz": "Asia/Tokyo" }),
+        ),
+        ("every=5m grace=1m", json!({ "every": "5m", "grace": "1m" })),
+        (r#"expect="> 0" every=off"#, json!({ "expect": ["> 0"] })),
+        (
+            "expect=off every=1h",
+            json!({ "kind": "activity", "every": "1h" }),
+        ),
+        ("kind=off", json!({ "every": "1h" })),
+    ] {
+        f.run(&format!("monitor add backup {options}"));
+        assert_eq!(f.monitor("backup")["spec"], spec, "{options}");
+    }
+}
+
+fn secrets_stay_with_their_host(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let options = r#"header="X-Key: s3cret" insecure=on every=30s"#;
+    let [old, new] = ["old", "new"].map(|path| Receiver.url(path));
+    f.run(&format!("monitor add api probe={old} {options}"));
+    f.run(&format!("monitor add api probe={new}"));
+    assert_eq!(Receiver.next("new").headers["x-key"], "s3cret");
+    assert_eq!(f.monitor("api")["kind"], "probe");
+    assert_eq!(f.monitor("api")["spec"]["insecure"], true);
+
+    let elsewhere = new.replace("127.0.0.1", "localhost");
+    let reply = f.run(&format!("monitor add api probe={elsewhere} dry_run=validate"));
+    let spec = json!({ "probe": elsewhere, "every": "30s" });
+    assert_eq!(reply["monitor"]["spec"], spec);
+    let summary = reply["summary"].to_string();
+    assert!(summary.contains("removed header X-Key; removed insecure; kept every 30s"));
+}
+
+fn replace_states_everything(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add fridge expect="< 5" for=5m"#);
+    let command = json!({
+        "op": "monitor", "action": "add", "channel": "fridge", "every": "1h", "replace": true
+    });
+    f.operator.call_json(command).ok();
+    assert_eq!(f.monitor("fridge")["spec"], json!({ "every": "1h" }));
+}
+
+fn concurrent_changes_are_both_kept(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("monitor add backup every=1d");
+    let mut clients = ["grace=2h", "priority=max", "for=5m"].map(|option| {
+        let mut client = f.hub.operator();
+        client.send(&format!("monitor add backup {option}"));
+        client
+    });
+    for client in &mut clients {
+        client.reply("monitor add").json();
+    }
+    let spec = json!({ "every": "1d", "grace": "2h", "for": "5m", "priority": "max" });
+    assert_eq!(f.monitor("backup")["spec"], spec);
+}
+
+fn strangers_learn_nothing_of_the_options(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut bob = f.account("bob", "role=member");
+    f.run(r#"monitor add safe expect="code == 4711""#);
+    let refusal = bob.call(r#"monitor add safe warn="code == 4711""#);
+    assert_eq!(refusal.code(), "not-allowed");
+}
