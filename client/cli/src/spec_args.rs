@@ -2,16 +2,15 @@
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use hubbub_shared::protocol::spec::{Key, Shape, Spec};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 /// The options of `S` that were given. They serialize as the arguments of its command.
-#[derive(Debug, Serialize)]
-#[serde(transparent, bound = "")]
+#[derive(Debug)]
 pub(crate) struct SpecArgs<S> {
     values: BTreeMap<&'static str, Vec<String>>,
-    #[serde(skip)]
     spec: PhantomData<S>,
 }
 
@@ -24,6 +23,19 @@ impl<S> SpecArgs<S> {
     /// Returns the values of the option with this [`Key::argument`].
     pub(crate) fn values_mut(&mut self, argument: &str) -> impl Iterator<Item = &mut String> {
         self.values.get_mut(argument).into_iter().flatten()
+    }
+}
+
+impl<S: Spec> Serialize for SpecArgs<S> {
+    fn serialize<T: Serializer>(&self, serializer: T) -> Result<T::Ok, T::Error> {
+        serializer.collect_map(S::KEYS.iter().filter_map(|key| {
+            let values = self.values.get(key.argument)?;
+            let value = match key.shape {
+                Shape::List => Value::from(values.as_slice()),
+                Shape::Text | Shape::Switch => Value::from(values.concat()),
+            };
+            Some((key.argument, value))
+        }))
     }
 }
 
@@ -55,12 +67,11 @@ impl<S: Spec> FromArgMatches for SpecArgs<S> {
     }
 }
 
-fn declare(key: &Key) -> Arg {
-    let check = key.check;
+fn declare(key: &'static Key) -> Arg {
     let arg = Arg::new(key.argument)
         .long((!key.is_positional).then_some(key.name))
         .value_name(key.placeholder)
-        .value_parser(move |text: &str| check(text).map(|()| text.to_owned()))
+        .value_parser(move |text: &str| key.check(text).map(|()| text.to_owned()))
         .help(key.help);
     match key.shape {
         Shape::Text => arg,

@@ -4,6 +4,7 @@ use crate::ansi::plain_text;
 use crate::exit::Failure;
 use crate::render::missing_servers_warning;
 use crate::style::Style;
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::encoding::escape::{
     escape_text, is_printable_ascii, needs_escape, push_escaped,
 };
@@ -160,7 +161,29 @@ pub fn print_notice(message: &str) {
     let _ = io::stderr().write_all(&line);
 }
 
-/// Prints the warning of a reply, if any, to standard error, after what was written to `out`.
+/// Prints a reply: its summary, then its `details`, and then its warnings on standard error.
+pub fn print_feedback(
+    out: &mut Output,
+    feedback: &Feedback,
+    details: impl FnOnce(&mut Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    if !feedback.summary.is_empty() {
+        out.line(&feedback.summary)?;
+    }
+    details(out)?;
+    out.flush()?;
+    print_warnings(feedback);
+    Ok(())
+}
+
+/// Prints the warnings of a reply to standard error.
+pub fn print_warnings(feedback: &Feedback) {
+    for warning in feedback.warnings() {
+        format!("warning: {warning}").lines().for_each(print_notice);
+    }
+}
+
+/// Prints a client's own warning, if any, to standard error, after what was written to `out`.
 pub fn print_warning(out: &mut Output, warning: Option<&str>) -> Result<(), Failure> {
     out.flush()?;
     if let Some(warning) = warning {

@@ -36,8 +36,6 @@ pub(crate) fn push_reply(
             welcome.text = "no welcome message is set".into();
         }
         Reply::Help(help) => *help = without_json_only(help.clone()),
-        Reply::Done(done) if done.unchanged => done.summary = "nothing changed".into(),
-        Reply::Done(done) => done.summary = confirmation(command),
         other => make_readable(other),
     }
     text::push_ok_with(&reply, datetime::localize, out);
@@ -83,52 +81,6 @@ fn make_readable(reply: &mut Reply) {
             code.rows = strip_colors(&drawing).lines().map(str::to_owned).collect();
         }
         _ => {}
-    }
-}
-
-/// Describes the effect of a command whose reply is empty.
-fn confirmation(command: &HubCommand) -> String {
-    let arg = |key| command.text(key);
-    let channel = arg("channel");
-    let is_dry_run = matches!(arg("dry_run"), "on" | "true");
-    match command.op {
-        Op::Edit => "edited the message".into(),
-        Op::Redact => "deleted the message".into(),
-        Op::Conversation => format!("removed {}", channel_label(channel)),
-        Op::MarkRead => format!("marked {} as read", channel_label(channel)),
-        Op::Invite => format!("deleted invitation {}", arg("label")),
-        Op::Signup => match arg("name") {
-            "" => "the invitation is valid".into(),
-            name => format!("created the account {name}; log in with /login {name}"),
-        },
-        Op::Unretain => format!("deleted the retained message of {channel}"),
-        Op::Route | Op::Contact if arg("action").eq_ignore_ascii_case("retry") => {
-            "retrying the waiting notifications".into()
-        }
-        Op::Provider if arg("action").eq_ignore_ascii_case("set") => {
-            format!("set provider {}", arg("kind"))
-        }
-        Op::Contact | Op::Provider | Op::Rotation | Op::Policy if is_dry_run => {
-            "preview, nothing was deleted".into()
-        }
-        Op::Account | Op::Ban if is_dry_run => "preview, nothing was changed".into(),
-        Op::Contact => "deleted the contact method".into(),
-        Op::Rotation | Op::Policy => {
-            format!("deleted {} {}", command.name, arg("name"))
-        }
-        Op::Provider => format!("deleted provider {}", arg("kind")),
-        Op::Route => "deleted the route".into(),
-        Op::Silence => format!("ended the silence of {channel}"),
-        Op::Monitor => format!("deleted the monitor of {channel}"),
-        Op::Calendar => "deleted your calendar feed".into(),
-        Op::Discard => format!("discarded session {}", arg("session_id")),
-        Op::Delete => format!("deleted {channel}"),
-        Op::Cancel => format!("canceled {}{}", arg("schedule_id"), arg("key")),
-        Op::Drain | Op::Shutdown => "draining".into(),
-        Op::Login | Op::Respond | Op::Ack | Op::Nack | Op::Working | Op::Release | Op::Quiet => {
-            String::new()
-        }
-        _ => format!("{}: done", command.name),
     }
 }
 
@@ -194,24 +146,17 @@ mod tests {
             ),
             "ok topic of ops: builds (set by bob)\n"
         );
-        assert_eq!(render("/create ops", "{}"), "ok created ops\n");
         assert_eq!(render("/reverse abc", r#"{"text":"cba"}"#), "ok cba\n");
         assert_eq!(render("/clients", r#"{"clients":[]}"#), "ok 0 clients\n");
     }
 
     #[test]
     fn replies_show_warnings_and_hide_direct_channels() {
+        let warned = r#"{"summary":"denied","warnings":[{"code":"no-effect","message":"ann is an admin",
+            "hint":"change the role"}]}"#;
         assert_eq!(
-            render("/deny ann ops", r#"{"warning":"ann is an admin"}"#),
-            "  warning: ann is an admin\nok deny: done\n"
-        );
-        assert_eq!(
-            render("/policy delete ops", "{}"),
-            "ok deleted policy ops\n"
-        );
-        assert_eq!(
-            render("/policy delete ops dry_run=on", "{}"),
-            "ok preview, nothing was deleted\n"
+            render("/deny ann ops", warned),
+            "  warning: ann is an admin\n  change the role\nok denied\n"
         );
         let direct = r#"{"conversations":[{"channel":"$dm.ann~1.bob~2","with":"ann",
             "notify":"mentions","read":"000000000000","unread":2,"mentions":2,"revision":0}]}"#;

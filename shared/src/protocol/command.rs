@@ -9,7 +9,7 @@ use crate::protocol::access::SubjectKind;
 use crate::protocol::delivery::PROVIDER_KINDS;
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::reply::ReplyKind;
-use crate::protocol::spec::{Key, MonitorSpec, Spec};
+use crate::protocol::spec::{ContactSpec, Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, Spec};
 use std::borrow::Cow;
 
 /// The syntax of a command argument.
@@ -224,7 +224,7 @@ use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 // a spec whose options are further arguments, required access, each `CommandFlag` after a `+`, and
 // optionally the only encoding that supports the command. After the arrow
 // come the variants of `Reply`, and the semantics unless they are `Mutating`. A command
-// that replies with a sentence has `Text`, or `Done` if only text clients need it.
+// that replies only with its feedback has `Done`.
 //
 // Some argument names are terse: `once` is an idempotency key, `repeat` marks a retry, `keep` is a
 // retention period, `wait` is an ack timeout, and `can` is a list of ACL rules.
@@ -372,8 +372,8 @@ commands! {
          mailto:ADDRESS; the options are priority=, hours=8-22 and tz=; set changes a route; test sends a \
          test notification, and retry sends the waiting ones now, also if the route has ended"
         [req("action", Choice(&["add", "set", "delete", "test", "retry"])), opt("source", Word),
-         opt("target", Word), opt("priority", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("route_id", JsonOnly), opt("dry_run", JsonOnly)]
+         opt("target", Word), opt("route_id", JsonOnly), opt("dry_run", JsonOnly),
+         opt("replace", JsonOnly)] + RouteSpec,
         Admin + SharedDatabase + RateLimited -> Route | Test | Done;
     Routes "routes" ["list routes"] "[PATTERN]"
         "list routes with their backlog, last success and last error; only admins see any"
@@ -382,8 +382,7 @@ commands! {
         "manage how you are reached, such as mailto:ADDRESS or ntfy; add also changes after=, label=, \
          priority=, hours= and tz=; verify without a CODE sends a new one; admins may name a person="
         [req("action", Choice(&["add", "verify", "delete", "test", "retry"])), opt("person", Flag),
-         opt("target", Word), opt("after", Flag), opt("code", Word), opt("label", Flag),
-         opt("priority", Flag), opt("hours", Flag), opt("tz", Flag), opt("dry_run", Flag)]
+         opt("target", Word), opt("dry_run", Flag), opt("code", Word)] + ContactSpec,
         AnyPermission + SharedDatabase + RateLimited -> Contact | Test | Done;
     Contacts "contacts" ["list contacts"] "[PERSON]"
         "list your contact methods; admins see those of everybody, or of one person"
@@ -403,9 +402,8 @@ commands! {
          hours=off also outside the rotation's hours, and cancel removes an override; dry_run=on only \
          previews"
         [req("action", Choice(&["set", "override", "cancel", "delete"])), req("name", Word),
-         opt("every", Flag), opt("from", Flag), opt("for", Flag), opt("tz", Flag),
-         opt("hours", Flag), opt("start", Flag), opt("immediately", Flag), opt("dry_run", Flag),
-         opt("people", Words), opt("replace", JsonOnly)]
+         opt("for", Flag), opt("immediately", Flag), opt("dry_run", Flag), opt("replace", JsonOnly)]
+        + RotationSpec,
         AnyPermission + SharedDatabase + RateLimited -> Rotation | Done;
     Rotations "rotations" ["list rotations"] "[NAME] [from=TIME] [for=TIME]"
         "list rotations with their shifts, by default in the next two weeks"
@@ -416,9 +414,8 @@ commands! {
          person:NAME, rotation:NAME, rotation:NAME+1, admins or an outside target; the options are \
          repeat=, ack_timeout=, priority=, hours= and tz=; dry_run=on only previews"
         [req("action", Choice(&["set", "delete", "test"])), req("name", Word),
-         opt("channels", Flag), opt("repeat", Flag), opt("priority", Flag), opt("hours", Flag),
-         opt("tz", Flag), opt("ack_timeout", Flag), opt("dry_run", Flag), opt("steps", Words),
-         opt("preview", JsonOnly), opt("replace", JsonOnly), opt("assume", JsonOnly)]
+         opt("dry_run", Flag), opt("preview", JsonOnly), opt("replace", JsonOnly),
+         opt("assume", JsonOnly)] + PolicySpec,
         Admin + SharedDatabase + RateLimited -> Policy | Test | Done;
     Policies "policies" ["list policies"] "" "list the escalation policies" [] AnyPermission + Scripts
         -> Policies, ReadOnly;
@@ -456,8 +453,8 @@ commands! {
         "stop the pages and routes of a channel or pattern for a time such as 2h; subscribers are not \
          affected; from= plans a silence or, with off, cancels that one; with hours=, it recurs for \
          TIME, which may be forever; off lifts your own silence, or with by= that of somebody else"
-        [req("channel", Word), opt("for", Word), opt("from", Flag), opt("hours", Flag), opt("tz", Flag),
-         opt("by", Flag), opt("reason", RestOfLine), opt("replace", JsonOnly), opt("dry_run", JsonOnly)]
+        [req("channel", Word), opt("for", Word), opt("from", Flag), opt("by", Flag),
+         opt("replace", JsonOnly), opt("dry_run", JsonOnly)] + SilenceSpec,
         Read(Channel) + Scripts + SharedDatabase + RateLimited -> Silences | Done;
     Silences "silences" ["list silences"] "" "list the silences that are in effect or planned" []
         AnyPermission + Scripts -> Silences, ReadOnly;

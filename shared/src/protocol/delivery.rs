@@ -3,7 +3,7 @@
 use super::error::FaultySetting;
 use super::oncall::Obstacle;
 use super::feedback::Feedback;
-use super::spec::MonitorSpec;
+use super::spec::{MonitorSpec, RouteSpec, SilenceSpec};
 use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
 use serde::{Deserialize, Serialize};
@@ -38,6 +38,8 @@ pub struct RouteInfo {
     /// The conditions under which the route applies.
     #[serde(flatten)]
     pub conditions: Conditions,
+    /// The options, as `route add` takes them.
+    pub spec: RouteSpec,
     /// Whether the route works.
     #[serde(flatten)]
     pub status: TargetStatus,
@@ -110,15 +112,15 @@ pub struct Conditions {
 pub struct RouteReply {
     /// The route.
     pub route: RouteInfo,
-    /// Whether the route is new. Otherwise, the conditions of an existing route were replaced.
+    /// Whether the route is new.
     pub created: bool,
     /// The secret that verifies the signatures of a new webhook, starting with `whsec_`. It cannot
     /// be retrieved again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
-    /// Names the conditions that the route has lost, or a mistake in its target.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `routes`.
@@ -470,6 +472,9 @@ pub struct AlertReply {
     /// The number of targets that the alert's policy and the channel's routes lead to. If this and
     /// `subscribers` are both 0, nobody is notified.
     pub targets: u64,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `alerts`.
@@ -518,6 +523,9 @@ pub struct SilenceInfo {
     /// When the silence stops recurring (RFC 3339), if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recurs_until: Option<String>,
+    /// The options of a silence that recurs without an end, as `silence` takes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<SilenceSpec>,
 }
 
 /// The reply to `silence` and `silences`.
@@ -526,12 +534,12 @@ pub struct SilenceInfo {
 pub struct SilencesReply {
     /// The silences that are in effect or planned. For `silence`, only the one that the command set.
     pub silences: Vec<SilenceInfo>,
-    /// For `silence`, names the author of the replaced silence, unless that is the caller.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// A monitor, which opens an alert if its channel receives no message in time.

@@ -2,11 +2,10 @@
 //! policies and their coverage.
 
 use super::delivery::{Conditions, TargetStatus};
+use super::feedback::Feedback;
+use super::spec::{ContactSpec, PolicySpec, RotationSpec};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-
-/// The default length of a rotation's shifts, in seconds.
-pub const DEFAULT_SHIFT_S: u64 = 7 * 86_400;
 
 /// A way to reach one person, such as a device, a mail address or a phone number.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -32,6 +31,8 @@ pub struct ContactInfo {
     /// What it receives.
     #[serde(flatten)]
     pub conditions: Conditions,
+    /// The options, as `contact add` takes them.
+    pub spec: ContactSpec,
     /// Whether it works.
     #[serde(flatten)]
     pub status: TargetStatus,
@@ -57,9 +58,9 @@ pub struct ContactReply {
     /// notifications, so it cannot be retrieved again. In a browser, it shows how to subscribe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic_url: Option<String>,
-    /// Why no code could be sent, or how the change reduces coverage.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `contacts`.
@@ -97,6 +98,9 @@ pub struct RotationInfo {
     /// The weekly hours outside of which nobody is on call, such as `Mon-Fri 08:00-20:00`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hours: Option<String>,
+    /// The options, as `rotation set` takes them. Only admins see them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<RotationSpec>,
     /// When the fields above take effect (RFC 3339), if an edit is waiting for the next hand-over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applies_at: Option<String>,
@@ -157,9 +161,9 @@ pub struct RotationReply {
     /// Whether the change was only previewed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
-    /// How the change reduces coverage.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `rotations`.
@@ -171,6 +175,9 @@ pub struct RotationsReply {
     /// Whether the list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
+    /// Warns of the rotations that page nobody.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// An escalation policy, and whom it would page for one alert at one time.
@@ -193,6 +200,9 @@ pub struct PolicyInfo {
     /// its author gets a daily reminder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_timeout_s: Option<u64>,
+    /// The options, as `policy set` takes them. Only admins see them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec: Option<PolicySpec>,
     /// The steps, in order.
     pub steps: Vec<StepInfo>,
     /// Whether it pages nobody, because other policies take all of its alerts.
@@ -399,9 +409,9 @@ pub struct PolicyReply {
     /// by a space. They cannot be retrieved again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<String>,
-    /// How the change reduces coverage.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `policies`.

@@ -1,5 +1,6 @@
 //! The replies to the commands for people, invitations and private channels.
 
+use super::feedback::Feedback;
 use serde::{Deserialize, Serialize};
 
 /// An account, as other users see it.
@@ -112,7 +113,7 @@ pub struct MembersReply {
     /// Whether the caller may change the retention. Only `members` reports it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_set_retention: bool,
-    /// How the change affects paging, such as by locking out somebody who is on call.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }

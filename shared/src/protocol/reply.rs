@@ -13,6 +13,7 @@ use crate::protocol::delivery::{
     RoutesReply, SilencesReply, TestReply,
 };
 use crate::protocol::event::{Message, StoredDirect};
+use crate::protocol::feedback::{Feedback, Warning, WarningCode};
 use crate::protocol::limits::Limits;
 use crate::protocol::oncall::{
     CalendarReply, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyReply,
@@ -145,9 +146,7 @@ impl Reply {
             // `Done` fits any object, so it would hide a malformed reply of another kind.
             if kinds.len() > 1 && matches!(kind, ReplyKind::Done) {
                 let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(json)?;
-                if fields
-                    .keys()
-                    .any(|key| key != "warning" && key != "unchanged")
+                if fields.keys().any(|key| !Done::FIELDS.contains(&key.as_str()))
                 {
                     continue;
                 }
@@ -156,7 +155,6 @@ impl Reply {
         }
 
         match &mut parsed {
-            Ok(Reply::Create(reply)) => reply.channel = argument("channel").to_owned(),
             Ok(Reply::Topic(reply)) => reply.channel = argument("channel").to_owned(),
             Ok(Reply::Msg(reply)) => reply.to = argument("to").to_owned(),
             Ok(Reply::Request(reply)) => reply.service = argument("service").to_owned(),
@@ -170,18 +168,15 @@ impl Reply {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct CreateReply {
-    /// The channel's name, for text clients.
-    #[serde(skip)]
-    pub channel: String,
     /// Whether the channel existed before the command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub existed: bool,
     /// With `dry_run`, what the channel's settings would be.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preview: Option<ChannelPreview>,
-    /// Explains why the channel may retain less than was requested, or from whom it was taken over.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The settings that `create` would give a channel.
@@ -201,43 +196,42 @@ pub struct ChannelPreview {
     pub shortens_retention: bool,
 }
 
-/// The reply to commands that have no result. It is usually an empty object.
+/// The reply to commands that have no result.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Done {
-    /// The confirmation sent to text clients, such as `deleted ops`.
-    #[serde(skip)]
-    pub summary: String,
-    /// Describes effects of the command that the caller may not expect.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
-    /// Whether there was nothing to delete. The warning then says why.
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
+    /// Whether there was nothing to delete. A warning then says why.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,
 }
 
 impl Done {
-    /// Creates a reply without a warning.
+    /// The keys that the reply's object can have.
+    const FIELDS: [&str; 4] = ["summary", "warnings", "warning", "unchanged"];
+
+    /// Creates a reply without warnings.
     pub fn new(summary: String) -> Done {
         Done {
-            summary,
-            warning: None,
+            feedback: Feedback::new(summary),
             unchanged: false,
         }
     }
 
     /// Creates the reply to the deletion of something that does not exist, which may be a repetition.
-    pub fn unchanged(warning: String) -> Done {
+    pub fn unchanged(reason: String) -> Done {
         Done {
-            summary: "nothing changed".to_owned(),
-            warning: Some(warning),
+            feedback: Feedback::new("nothing changed").with([WarningCode::NoEffect.saying(reason)]),
             unchanged: true,
         }
     }
 
-    /// Adds a warning, unless the reply has one.
-    pub fn with_warning(mut self, warning: Option<String>) -> Done {
-        self.warning = self.warning.or(warning);
+    /// Adds warnings.
+    #[must_use]
+    pub fn with(mut self, warnings: impl IntoIterator<Item = Warning>) -> Done {
+        self.feedback.warn(warnings);
         self
     }
 }
@@ -388,9 +382,9 @@ pub struct IpReply {
 pub struct LookupReply {
     /// The channel or pattern that the name stands for.
     pub channel: String,
-    /// Set if the name could mean two existing channels.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// Warns if the name could mean two existing channels.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `connected`.
@@ -842,11 +836,14 @@ pub struct GroupsReply {
 }
 
 /// The reply to `group retry`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RetryReply {
     /// The number of requeued dead letters.
     pub retried: u64,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// A user or admin account.
@@ -1013,9 +1010,9 @@ pub struct TokenReply {
     /// it expires first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<String>,
-    /// What the token cannot do although its restrictions or its account's rules name it, and why.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// Warns of what the token cannot do although its rules name it.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The reply to `reverse` and `welcome`.

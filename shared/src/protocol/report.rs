@@ -1,5 +1,6 @@
 //! The reply to `report`: the alerts and pages of a period, by escalation policy.
 
+use super::feedback::Feedback;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -22,6 +23,9 @@ pub struct ReportReply {
     /// Whether the list of policies was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
+    /// Warns if the figures are incomplete.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }
 
 /// The figures of one escalation policy.

@@ -1,5 +1,6 @@
 //! The replies about second factors and the hub's keys.
 
+use super::feedback::Feedback;
 use serde::{Deserialize, Serialize};
 
 /// The reply to `totp setup`. The hub stores nothing until `totp on`.
@@ -47,7 +48,7 @@ pub struct RekeyReply {
     /// Whether `replace_by_hand` was cut short to fit the reply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,
-    /// Whom the hub can no longer page.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub warning: Option<String>,
+    /// What the hub says about the change.
+    #[serde(flatten)]
+    pub feedback: Feedback,
 }

@@ -221,15 +221,7 @@ pub(crate) async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Fa
 
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     let params = json!({ "action": action, "group": group, "channel": channel });
-    if action == "delete" {
-        let message = format!("deleted group {group} on {channel}");
-        return hub.confirm(Op::Group, params, &message).await;
-    }
-    hub.print(Op::Group, params, |reply: &RetryReply, out| {
-        let count = pluralize(reply.retried, "dead letter");
-        out.line(&format!("retried {count} of group {group} on {channel}"))
-    })
-    .await
+    hub.confirm(Op::Group, params).await
 }
 
 fn print_groups(list: &GroupsReply, out: &mut Output) -> Result<(), Failure> {

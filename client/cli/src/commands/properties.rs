@@ -144,21 +144,7 @@ pub(crate) async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Fa
     let params = json!({ "channel": args.channel, "topic": topic, "keep": keep, "force": force });
 
     let hub = Runner::connect(globals, TokenUse::User).await?;
-    let channel = &args.channel;
-    let confirmation = |exists: bool| match keep {
-        None if exists && args.topic.is_empty() => format!("{channel} already exists"),
-        None if exists => format!("{channel} already exists; its topic was set"),
-        None => format!("created {channel}"),
-        Some("none" | "default") => format!("{channel} has no retention setting of its own"),
-        Some(keep) => format!("{channel} is durable, with the retention {keep}"),
-    };
-    hub.print(Op::Create, params, |reply: &CreateReply, out| {
-        if let Some(warning) = &reply.warning {
-            print_notice(&format!("warning: {warning}"));
-        }
-        out.line(&confirmation(reply.existed))
-    })
-    .await
+    hub.confirm(Op::Create, params).await
 }
 
 /// Delete a channel with its topic, history, alerts and monitor
@@ -177,8 +163,7 @@ pub(crate) struct DeleteArgs {
 pub(crate) async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
     let params = json!({ "channel": args.channel });
-    let message = format!("deleted {}", args.channel);
-    hub.confirm(Op::Delete, params, &message).await
+    hub.confirm(Op::Delete, params).await
 }
 
 /// Show or set the topic of a channel

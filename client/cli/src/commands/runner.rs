@@ -1,17 +1,15 @@
 //! Runs one hub command on a connection of its own, and prints the reply.
 
 use hubbub_client::people::QrReply;
-use hubbub_client::reply::Done;
 use hubbub_client::{Client, Error, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_result, print_warning};
+use hubbub_console::output::{Output, print_feedback, print_result};
 use hubbub_console::{prompt, qr};
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
 use hubbub_shared::protocol::command::ArgKind;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
@@ -75,10 +73,6 @@ impl<'a> Runner<'a> {
                 client.login_with_token(&token).await?;
                 Ok(client.command(op.spec().name, &params).await?)
             }
-            Err(Error::Rejected(mut error)) => {
-                error.message = with_options(op, &error.message).into();
-                Err(error.into())
-            }
             reply => Ok(reply?),
         }
     }
@@ -89,7 +83,8 @@ impl<'a> Runner<'a> {
         Some(qr::render(&reply.rows))
     }
 
-    /// Like [`Self::call`], but prints the reply: verbatim with `--json`, otherwise through `print`.
+    /// Like [`Self::call`], but prints the reply: verbatim with `--json`, otherwise as its
+    /// feedback, with the details that `print` adds.
     pub(crate) async fn print<T: DeserializeOwned>(
         self,
         op: Op,
@@ -98,8 +93,7 @@ impl<'a> Runner<'a> {
     ) -> Result<(), Failure> {
         let reply: Box<RawValue> = self.call(op, params).await?;
         print_result(self.globals.json, &reply, |out| {
-            let parsed = serde_json::from_str(reply.get());
-            print(&parsed.map_err(|e| Error::BadReply(e.to_string()))?, out)
+            print_feedback(out, &parse(&reply)?, |out| print(&parse(&reply)?, out))
         })?;
 
         // The command succeeded, so an error while closing is irrelevant.
@@ -107,55 +101,19 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
-    /// Like [`Self::print`], for a command without a result. Prints `message` and any warning.
-    pub(crate) async fn confirm(
-        self,
-        op: Op,
-        params: impl Serialize,
-        message: &str,
-    ) -> Result<(), Failure> {
-        let print = |reply: &Done, out: &mut Output| {
-            out.line(if reply.unchanged {
-                "nothing changed"
-            } else {
-                message
-            })?;
-            let warning = reply.warning.as_deref();
-            let warning = warning.map(|text| with_options(op, &localize(text)));
-            print_warning(out, warning.as_deref())
-        };
-        self.print(op, params, print).await
+    /// Like [`Self::print`], for a command whose feedback says everything.
+    pub(crate) async fn confirm(self, op: Op, params: impl Serialize) -> Result<(), Failure> {
+        self.print(op, params, |_: &IgnoredAny, _| Ok(())).await
     }
+}
+
+fn parse<T: DeserializeOwned>(reply: &RawValue) -> Result<T, Error> {
+    serde_json::from_str(reply.get()).map_err(|error| Error::BadReply(error.to_string()))
 }
 
 /// Adjusts `options` for [`TokenUse::Author`].
 pub(crate) fn as_author(globals: &Globals, options: Options) -> Options {
     options.prefer_fallback_token(globals.name.is_none())
-}
-
-/// Rewrites the examples in the hub's `message` about `op`, such as `for=2d`, as options.
-fn with_options(op: Op, message: &str) -> String {
-    // Only these commands name their options after the arguments.
-    let ops = [
-        Op::Contact,
-        Op::Monitor,
-        Op::Policy,
-        Op::Rotation,
-        Op::Route,
-        Op::Silence,
-    ];
-    let is_argument = |name| {
-        ops.iter()
-            .flat_map(|op| op.spec().args)
-            .any(|arg| arg.name == name)
-    };
-    let rewrite = |word| match str::split_once(word, '=') {
-        Some((name, value)) if ops.contains(&op) && is_argument(name) => {
-            format!("--{name} {value}")
-        }
-        _ => word.to_owned(),
-    };
-    Vec::from_iter(message.split(' ').map(rewrite)).join(" ")
 }
 
 /// Returns an optional secret `argument`, or a line of standard input if it is `-`.
@@ -199,14 +157,6 @@ mod tests {
         let present = present_arguments(Op::Schedule, params);
         assert!(present.keys().eq(["channel", "data"]));
         assert!(present_arguments(Op::Stats, ()).is_empty());
-    }
-
-    #[test]
-    fn examples_are_shown_as_options() {
-        let message = r#"as in from="Fri 18:00" for=2d, or 10m=person:ann"#;
-        let expected = r#"as in --from "Fri 18:00" --for 2d, or 10m=person:ann"#;
-        assert_eq!(with_options(Op::Rotation, message), expected);
-        assert_eq!(with_options(Op::Publish, message), message);
     }
 
     #[test]

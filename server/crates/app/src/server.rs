@@ -169,5 +169,6 @@ pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
         "drain requested"
     );
     call.server.request_drain(timeout);
-    reply_done(format!("draining within {} ms", timeout.as_millis()))
+    let name = &call.server.cluster.name;
+    reply_done(format!("{name} is draining, within {} ms", timeout.as_millis()))
 }

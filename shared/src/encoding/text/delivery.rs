@@ -7,7 +7,7 @@ use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, Conditions, DeliveryInfo, MonitorInfo, MonitorReply,
-    MonitorsReply, PagingStatus, ProvidersReply, RouteReply, RoutesReply, SilencesReply,
+    MonitorsReply, ProvidersReply, RouteReply, RoutesReply, SilencesReply,
     TargetStatus, TestReply,
 };
 use std::time::Duration;
@@ -86,15 +86,7 @@ pub(super) fn route(reply: &RouteReply, rows: &mut RowWriter<'_>) -> String {
     if let Some(secret) = &reply.secret {
         rows.row(&format!("secret: {secret} (shown only once)"));
     }
-    rows.warning(reply.warning.as_deref());
-    let route = &reply.route;
-    format!(
-        "{} route {} from {} to {}",
-        if reply.created { "added" } else { "updated" },
-        route.id,
-        quoted(&route.source),
-        route.target
-    )
+    rows.feedback(&reply.feedback)
 }
 
 pub(super) fn routes(list: &RoutesReply, rows: &mut RowWriter<'_>) -> String {
@@ -153,35 +145,16 @@ pub(super) fn test(reply: &TestReply, rows: &mut RowWriter<'_>) -> String {
 
 pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
     let alert = &reply.alert;
-    let summary = format!(
-        "alert {} {} {}",
+    rows.row(&format!(
+        "{} {} {} id={} count={}{}",
         quoted(&alert.channel),
         quoted(&alert.key),
-        alert.state
-    );
-    if alert.state != AlertState::Open {
-        let by = alert.resolved_by.as_ref().or(alert.acked_by.as_ref());
-        if let Some(id) = alert.successor_id {
-            rows.row(&format!("warning: a new one is open, with id={id}"));
-        } else if let (true, Some(by)) = (reply.duplicate, by) {
-            rows.row(&format!("warning: it was already {} by {by}", alert.state));
-        }
-        return summary + &rows.time_field("until", alert.acked_until.as_ref());
-    }
-
-    if reply.subscribers == 0 && reply.targets == 0 {
-        rows.row(
-            "warning: nobody is paged, and the channel has no route and no subscriber; see oncall",
-        );
-    } else if reply.targets > 0 && alert.paging == Some(PagingStatus::Nobody) {
-        rows.row("warning: nobody is paged; see oncall");
-    } else if let Some(until) = &alert.silenced_until {
-        rows.warning(Some(&format!("the channel is silenced until {until}")));
-    }
-    format!(
-        "{summary} id={} count={} subscribers={} targets={}",
-        alert.id, alert.count, reply.subscribers, reply.targets
-    )
+        alert.state,
+        alert.id,
+        alert.count,
+        rows.time_field("until", alert.acked_until.as_ref())
+    ));
+    rows.feedback(&reply.feedback)
 }
 
 pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
@@ -268,7 +241,6 @@ fn delivery_row(delivery: &DeliveryInfo, rows: &RowWriter<'_>) -> String {
 }
 
 pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String {
-    rows.warning(list.warning.as_deref());
     for silence in &list.silences {
         rows.row(&format!(
             "{} since={} until={}{}{}{} by={}{}",
@@ -282,7 +254,8 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
             remark(&silence.reason)
         ));
     }
-    list_summary(&list.silences, "silence", list.truncated, &[])
+    let count = list_summary(&list.silences, "silence", list.truncated, &[]);
+    rows.feedback_or(&list.feedback, count)
 }
 
 pub(super) fn monitor(reply: &MonitorReply, rows: &mut RowWriter<'_>) -> String {

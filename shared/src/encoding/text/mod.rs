@@ -11,7 +11,7 @@ mod people;
 pub mod report;
 mod rows;
 
-pub use self::rows::{approximate_duration, pluralize, quoted};
+pub use self::rows::{approximate_duration, pluralize, quoted, shell_word};
 
 use self::rows::{RowWriter, field, list_summary, prefixed, remark, text_if, with_omission_notes};
 use super::escape::{is_printable_ascii, push_escaped};
@@ -550,7 +550,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Invited(_) => "the invitation is valid".to_owned(),
         Reply::Qr(code) => people::qr(code, &mut rows),
         Reply::Members(list) => people::members(list, &mut rows),
-        Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried, "dead letter")),
+        Reply::Retry(retry) => rows.feedback(&retry.feedback),
         Reply::Route(reply) => delivery::route(reply, &mut rows),
         Reply::Routes(list) => delivery::routes(list, &mut rows),
         Reply::Providers(list) => delivery::providers(list, &mut rows),
@@ -657,7 +657,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Decision(decision) if decision.allowed => format!("allowed: {}", decision.reason),
         Reply::Decision(decision) => format!("not allowed: {}", decision.reason),
         Reply::Token(token) => {
-            rows.warning(token.warning.as_deref());
+            rows.feedback(&token.feedback);
             let expiry = prefixed(" until ", token.expires_at.as_ref().map(|at| rows.time(at)));
             format!(
                 "token {} of {}{expiry}: {}",
@@ -673,7 +673,10 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         }
         Reply::Rekey(reply) => people::rekey(reply, &mut rows),
         Reply::Parse(reply) => serde_json::json!(reply).to_string(),
-        Reply::Lookup(reply) => reply.channel.clone(),
+        Reply::Lookup(reply) => {
+ rows.feedback(&reply.feedback);
+ reply.channel.clone()
+}
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
         Reply::Stats(stats) => {
@@ -693,18 +696,8 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
             }
             "stats".into()
         }
-        Reply::Create(reply) => {
-            let summary = if reply.existed {
-                format!("{} already exists", reply.channel)
-            } else {
-                format!("created {}", reply.channel)
-            };
-            summary + &prefixed("; ", reply.warning.as_ref())
-        }
-        Reply::Done(done) => {
-            rows.warning(done.warning.as_deref());
-            done.summary.clone()
-        }
+        Reply::Create(reply) => rows.feedback(&reply.feedback),
+        Reply::Done(done) => rows.feedback(&done.feedback),
     };
 
     let prefix = if summary.is_empty() { "ok" } else { "ok " };

@@ -6,11 +6,11 @@ use super::delivery::{format_conditions, format_seconds, status_fields};
 use super::rows::{
     RowWriter, field, list_summary, pluralize, quoted, text_if, with_omission_notes,
 };
-use crate::duration::{YEAR_S, whole_months};
 use crate::protocol::oncall::{
     ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
     RecipientInfo, RotationInfo, RotationReply, RotationsReply, ShiftInfo, StepInfo,
 };
+use crate::protocol::spec::Seconds;
 
 /// Returns the warning about a rotation that is [unused](RotationInfo::unused).
 pub fn unused_rotation(name: &str) -> String {
@@ -98,7 +98,7 @@ pub fn reached_by(shift: &ShiftInfo) -> String {
 /// result is not escaped.
 pub fn rotation_heading(rotation: &RotationInfo) -> String {
     let options = [
-        field("every", Some(format_shift_length(rotation.every_s))),
+        field("every", Some(Seconds(rotation.every_s))),
         field("from", Some(quoted(&rotation.from))),
         field("tz", Some(&rotation.tz)),
         field("hours", rotation.hours.as_deref().map(quoted)),
@@ -110,15 +110,6 @@ pub fn rotation_heading(rotation: &RotationInfo) -> String {
         rotation.name,
         options.concat()
     )
-}
-
-/// Formats [`RotationInfo::every_s`] as `rotation set` takes it, such as `7d` or `1month`.
-pub fn format_shift_length(every_s: u64) -> String {
-    match whole_months(every_s) {
-        _ if every_s == YEAR_S => "1year".to_owned(),
-        Some(months) => pluralize(months as usize, "month").replace(' ', ""),
-        None => format_seconds(every_s),
-    }
 }
 
 pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String {
@@ -136,9 +127,7 @@ pub(super) fn contact(reply: &ContactReply, rows: &mut RowWriter<'_>) -> String 
             "enter the code that was sent: contact verify {id} CODE"
         ));
     }
-    rows.warning(reply.warning.as_deref());
-    let verb = text_if(reply.created, "added ");
-    format!("{verb}contact method {}", contact_row(&reply.contact, rows))
+    rows.feedback(&reply.feedback)
 }
 
 pub(super) fn contacts(list: &ContactsReply, rows: &mut RowWriter<'_>) -> String {
@@ -165,17 +154,14 @@ fn contact_row(contact: &ContactInfo, rows: &RowWriter<'_>) -> String {
 
 pub(super) fn rotation(reply: &RotationReply, rows: &mut RowWriter<'_>) -> String {
     rotation_rows(&reply.rotation, rows);
-    rows.warning(reply.warning.as_deref());
-    rows.time(&change_summary(&reply.changes, reply.dry_run))
+    rows.feedback(&reply.feedback)
 }
 
 pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> String {
     for rotation in &list.rotations {
         rotation_rows(rotation, rows);
     }
-    for warning in unused_warnings(&list.rotations, &[]) {
-        rows.warning(Some(&warning));
-    }
+    rows.feedback(&list.feedback);
     list_summary(&list.rotations, "rotation", list.truncated, &[])
 }
 
@@ -198,8 +184,7 @@ pub(super) fn policy(reply: &PolicyReply, rows: &mut RowWriter<'_>) -> String {
     for secret in &reply.secrets {
         rows.row(&format!("secret: {secret} (shown only once)"));
     }
-    rows.warning(reply.warning.as_deref());
-    rows.time(&change_summary(&reply.changes, reply.dry_run))
+    rows.feedback(&reply.feedback)
 }
 
 pub(super) fn policies(list: &PoliciesReply, rows: &mut RowWriter<'_>) -> String {
@@ -245,13 +230,4 @@ pub(super) fn oncall(reply: &OncallReply, rows: &mut RowWriter<'_>) -> String {
         reply.truncated,
         &[],
     )
-}
-
-/// Joins the `changes` of a reply into one line, such as `changed repeat from 5m to 10m`.
-pub fn change_summary(changes: &[String], is_dry_run: bool) -> String {
-    match changes {
-        [] => "nothing changed".to_owned(),
-        _ if is_dry_run => format!("preview, not saved: {}", changes.join("; ")),
-        _ => changes.join("; "),
-    }
 }

@@ -80,13 +80,8 @@ pub(super) fn rekey(reply: &RekeyReply, rows: &mut RowWriter<'_>) -> String {
     for secret in &reply.replace_by_hand {
         rows.row(&format!("replace by hand: {secret}"));
     }
-    rows.warning(reply.warning.as_deref());
     let left = list_summary(&reply.replace_by_hand, "item", reply.truncated, &[]);
-    if reply.replaced {
-        format!("replaced the hub's keys; by hand: {left}")
-    } else {
-        format!("preview, not saved; by hand: {left}")
-    }
+    format!("{}; by hand: {left}", rows.feedback(&reply.feedback))
 }
 
 pub(super) fn members(list: &MembersReply, rows: &mut RowWriter<'_>) -> String {
@@ -97,8 +92,8 @@ pub(super) fn members(list: &MembersReply, rows: &mut RowWriter<'_>) -> String {
             rows.row(name);
         }
     }
-    rows.warning(list.warning.as_deref());
     let kind = if list.private { "private" } else { "public" };
     let count = pluralize(list.members.len(), "member");
-    format!("{} is {kind} and has {count}", list.channel)
+    let description = format!("{} is {kind} and has {count}", list.channel);
+    rows.feedback_or(&list.feedback, description)
 }

@@ -23,17 +23,9 @@ pub fn response_times(policy: &PolicyReport) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns the warning that a report is incomplete, if it is.
-pub fn incompleteness(reply: &ReportReply) -> Option<String> {
-    let before = reply.incomplete_before.as_ref()?;
-    Some(format!(
-        "some alerts and pages before {before} are not counted"
-    ))
-}
-
 /// Writes the rows of a report, and returns the summary for its `ok` line.
 pub(super) fn report(reply: &ReportReply, rows: &mut RowWriter<'_>) -> String {
-    rows.warning(incompleteness(reply).as_deref());
+    rows.feedback(&reply.feedback);
     for policy in &reply.policies {
         rows.row(&format!(
             "policy {} alerts={}",

@@ -16,6 +16,15 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
     }
 }
 
+/// Quotes a name for a POSIX shell if it needs that, for a command in a hint.
+pub fn shell_word(name: &str) -> Cow<'_, str> {
+    if name.chars().all(|c| c.is_alphanumeric() || "._-/:@+,=%".contains(c)) {
+        name.into()
+    } else {
+        format!("'{}'", name.replace('\'', r"'\''")).into()
+    }
+}
+
 /// Writes the indented rows that precede an `ok` line.
 pub(super) struct RowWriter<'a> {
     pub out: &'a mut Vec<u8>,
@@ -23,7 +32,7 @@ pub(super) struct RowWriter<'a> {
 }
 
 impl RowWriter<'_> {
-    /// Formats a time, or the times in a sentence of the hub, for the reader of the reply.
+    /// Formats a time for the reader of the reply.
     pub(super) fn time(&self, text: &str) -> String {
         (self.format_times)(text)
     }
@@ -47,9 +56,17 @@ impl RowWriter<'_> {
         feedback.summary.clone()
     }
 
+    /// Like [`Self::feedback`], for a reply that has a summary only if its command changes something.
+    pub(super) fn feedback_or(&mut self, feedback: &Feedback, description: String) -> String {
+        match self.feedback(feedback) {
+            summary if summary.is_empty() => description,
+            summary => summary,
+        }
+    }
+
     pub(super) fn warning(&mut self, warning: Option<&str>) {
         if let Some(warning) = warning {
-            for line in format!("warning: {}", self.time(warning)).lines() {
+            for line in format!("warning: {warning}").lines() {
                 self.row(line);
             }
         }

@@ -1,7 +1,8 @@
 //! The declaration of one option.
 
-use super::value::{self, OptionValue};
+use super::value::{OFF, OptionValue};
 use crate::protocol::command::ArgKind;
+use std::borrow::Cow;
 
 /// How many values an option has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,8 +30,9 @@ pub struct Key {
     pub placeholder: &'static str,
     /// The description for people.
     pub help: &'static str,
-    /// Checks the syntax of one value. The error says what was expected.
-    pub check: fn(&str) -> Result<(), String>,
+    /// A word for the default, which removes the option like [`OFF`].
+    default: &'static str,
+    check: fn(&Key, &str) -> Result<(), String>,
     /// Whether a configuration file must have the option.
     pub is_required: bool,
     /// Whether the command line takes the values without the option's name.
@@ -56,7 +58,8 @@ impl Key {
             shape: T::SHAPE,
             placeholder,
             help: help.trim_ascii(),
-            check: |text| value::parse::<T>(&[text.into()]).map(drop),
+            default: OFF,
+            check: |key, text| key.parse::<T>(&[text.into()]).map(drop),
             is_required: false,
             is_positional: false,
             is_secret: false,
@@ -77,6 +80,11 @@ impl Key {
     /// Sets [`Key::name`].
     pub const fn named(self, name: &'static str) -> Key {
         Key { name, ..self }
+    }
+
+    /// Sets a word for the default, such as `auto`.
+    pub const fn defaults_to(self, default: &'static str) -> Key {
+        Key { default, ..self }
     }
 
     /// Sets [`Key::kind`].
@@ -106,6 +114,18 @@ impl Key {
     pub const fn channel(mut self) -> Key {
         self.is_channel = true;
         self
+    }
+
+    /// Checks the syntax of one value. The error says what was expected.
+    pub fn check(&self, text: &str) -> Result<(), String> {
+        (self.check)(self, text)
+    }
+
+    pub(super) fn parse<T: OptionValue>(&self, texts: &[Cow<'_, str>]) -> Result<T, String> {
+        match texts {
+            [text] if text.eq_ignore_ascii_case(OFF) || text == self.default => Ok(T::default()),
+            _ => T::from_texts(texts),
+        }
     }
 
     pub(super) fn is_field(&self, field: &str) -> bool {

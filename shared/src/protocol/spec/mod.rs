@@ -12,7 +12,7 @@ mod paging;
 mod value;
 
 pub use self::key::{Key, Shape};
-pub use self::paging::MonitorSpec;
+pub use self::paging::{ContactSpec, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, split_step};
 pub use self::value::{OFF, Priority, Seconds};
 
 use crate::protocol::command::Command;
@@ -34,6 +34,10 @@ pub trait Spec: Default {
     fn patched(mut self, command: &Command<'_>) -> Result<Self, ProtocolError> {
         for key in Self::KEYS.iter().filter(|key| command.has(key.argument)) {
             let values = command.values(key.argument)?;
+            // A list that cannot be empty is not given.
+            if values.is_empty() && key.is_required {
+                continue;
+            }
             self.set(key, &values).map_err(|expected| {
                 ProtocolError::bad_argument(format!("{} {expected}", key.argument))
             })?;
@@ -130,7 +134,7 @@ macro_rules! spec {
                 values: &[std::borrow::Cow<'_, str>],
             ) -> Result<(), String> {
                 $(if key.is_field(stringify!($field)) {
-                    self.$field = super::value::parse(values)?;
+                    self.$field = key.parse(values)?;
                 })+
                 Ok(())
             }

@@ -25,14 +25,6 @@ pub(super) trait OptionValue: Default + PartialEq {
     fn to_texts(&self) -> Vec<String>;
 }
 
-/// Parses the values of an option, which is absent if they are [`OFF`].
-pub(super) fn parse<T: OptionValue>(texts: &[Cow<'_, str>]) -> Result<T, String> {
-    match texts {
-        [text] if text.eq_ignore_ascii_case(OFF) => Ok(T::default()),
-        _ => T::from_texts(texts),
-    }
-}
-
 pub(super) fn is_absent<T: OptionValue>(value: &T) -> bool {
     *value == T::default()
 }

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{print_notice, print_result, print_warning};
+use hubbub_console::output::{print_notice, print_result, print_feedback};
 use hubbub_console::{credentials, prompt};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
@@ -134,8 +134,7 @@ pub(crate) async fn account(globals: &Globals, command: AccountCommand) -> Resul
         AccountCommand::Change(args) => change(globals, args).await,
         AccountCommand::Delete { account, dry_run } => {
             let params = json!({ "action": "delete", "name": account });
-            let message = format!("deleted {account}");
-            change_or_preview(globals, Op::Account, params, message, dry_run).await
+            change_or_preview(globals, Op::Account, params, dry_run).await
         }
         AccountCommand::Password => change_password(globals).await,
         AccountCommand::TwoFactor(command) => security::two_factor(globals, command).await,
@@ -172,8 +171,7 @@ async fn add(globals: &Globals, args: AddAccountArgs) -> Result<(), Failure> {
         "can": joined(&args.can, ","),
         "password": password,
     });
-    let message = format!("added {}", args.account);
-    hub.confirm(Op::Account, params, &message).await?;
+    hub.confirm(Op::Account, params).await?;
 
     if role.is_none() && args.can.is_empty() {
         print_notice(&format!(
@@ -201,25 +199,21 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
         "can": joined(&args.can, ","),
         "password": password,
     });
-    let message = format!("updated the account {}", args.account);
-    change_or_preview(globals, Op::Account, params, message, args.dry_run).await
+    change_or_preview(globals, Op::Account, params, args.dry_run).await
 }
 
-/// Runs a command as an admin and prints `message`. With `is_dry_run`, the hub saves nothing, and
-/// `message` is marked as a preview.
+/// Runs a command as an admin. With `is_dry_run`, the hub saves nothing.
 async fn change_or_preview(
     globals: &Globals,
     op: Op,
     mut params: serde_json::Value,
-    mut message: String,
     is_dry_run: bool,
 ) -> Result<(), Failure> {
     if is_dry_run {
         params["dry_run"] = true.into();
-        message.insert_str(0, "preview, not saved: ");
     }
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(op, params, &message).await
+    hub.confirm(op, params).await
 }
 
 fn read_password_if(is_wanted: bool, account: &str) -> Result<Option<String>, Failure> {
@@ -252,8 +246,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     let _ = client.close().await;
 
     print_result(globals.json, &reply, |out| {
-        out.line("password changed")?;
-        print_warning(out, reply.warning.as_deref())
+        print_feedback(out, &reply.feedback, |_| Ok(()))
     })
 }
 
@@ -326,19 +319,11 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         TokenCommand::Delete { id } => {
             // `of` identifies the token to delete.
             let params = json!({ "action": "delete", "of": id });
-            // The argument may be the secret token itself, which must not be printed.
-            let label = if id.starts_with(TOKEN_PREFIX) || may_be_secret(&id) {
-                "the token"
-            } else {
-                &id
-            };
-            let message = format!("deleted {label}");
             let hub = Runner::connect(globals, TokenUse::Admin).await?;
-            return hub.confirm(Op::Token, params, &message).await;
+            return hub.confirm(Op::Token, params).await;
         }
         TokenCommand::Logout { account } => {
             let params = json!({ "action": "logout", "of": account });
-            let message = format!("ended the other sessions of {account}");
             let hub = Runner::connect(globals, TokenUse::Admin).await?;
             // The operator has no session, and would end the one on this machine too.
             let saved = credentials::find(&globals.addresses(None).join(","))?;
@@ -348,7 +333,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
             {
                 hub.client.login_with_token(&saved.token).await?;
             }
-            return hub.confirm(Op::Token, params, &message).await;
+            return hub.confirm(Op::Token, params).await;
         }
         TokenCommand::List { account } => {
             return access::list_tokens(globals, account.as_deref()).await;
@@ -375,9 +360,6 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
         ));
         if let Some(at) = &reply.expires_at {
             print_notice(&format!("the token expires {}", format_timestamp(at)));
-        }
-        if let Some(warning) = &reply.warning {
-            print_notice(&format!("warning: the token {warning}"));
         }
         Ok(())
     })
@@ -408,22 +390,9 @@ pub(crate) async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Fail
         subject,
         access,
     } = args;
-    let granted = (!access.eq_ignore_ascii_case("default"))
-        .then(|| access.parse())
-        .transpose();
-    let message = confirmation_message(&who, &subject, granted.unwrap_or_default());
     let params = json!({ "who": who, "subject": subject, "access": access });
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(Op::Allow, params, &message).await
-}
-
-/// Returns the confirmation message for a changed rule. If `subject` is invalid, returns an empty
-/// string; the hub then rejects the command, so the message is never shown.
-fn confirmation_message(who: &str, subject: &str, access: Option<Access>) -> String {
-    subject
-        .parse()
-        .map(|subject| describe_change(who, &subject, access))
-        .unwrap_or_default()
+    hub.confirm(Op::Allow, params).await
 }
 
 /// Deny access to a channel, service or user
@@ -444,10 +413,9 @@ pub(crate) struct DenyArgs {
 
 /// Runs `hubbub deny`.
 pub(crate) async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
-    let message = confirmation_message(&args.who, &args.subject, Some(Access::None));
     let params = json!({ "who": args.who, "subject": args.subject });
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(Op::Deny, params, &message).await
+    hub.confirm(Op::Deny, params).await
 }
 
 /// Disconnect a client
@@ -469,10 +437,9 @@ pub(crate) struct KickArgs {
 
 /// Runs `hubbub kick`.
 pub(crate) async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
-    let message = format!("kicked {}", args.client);
     let params = json!({ "name": args.client, "reason": joined(&args.reason, " ") });
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(Op::Kick, params, &message).await
+    hub.confirm(Op::Kick, params).await
 }
 
 /// Ban an account or IP address
@@ -497,17 +464,12 @@ pub(crate) struct BanArgs {
 
 /// Runs `hubbub ban`.
 pub(crate) async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
-    let end = args.until.as_ref().map_or_else(
-        || "permanently".to_owned(),
-        |time| format!("(expiry: {time})"),
-    );
-    let message = format!("banned {} {end}", args.target);
     let params = json!({
         "target": args.target,
         "for": args.until,
         "reason": joined(&args.reason, " "),
     });
-    change_or_preview(globals, Op::Ban, params, message, args.dry_run).await
+    change_or_preview(globals, Op::Ban, params, args.dry_run).await
 }
 
 /// Remove a ban
@@ -523,8 +485,7 @@ pub(crate) struct UnbanArgs {
 
 /// Runs `hubbub unban`.
 pub(crate) async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
-    let message = format!("unbanned {}", args.target);
     let params = json!({ "target": args.target });
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
-    hub.confirm(Op::Unban, params, &message).await
+    hub.confirm(Op::Unban, params).await
 }

@@ -34,6 +34,5 @@ pub(crate) async fn run(globals: &Globals, args: DrainArgs) -> Result<(), Failur
     };
     let hub = Runner::connect(&globals, TokenUse::Admin).await?;
     let params = json!({ "deadline_ms": args.deadline.map(|time| time.as_millis() as u64) });
-    let message = format!("{} is draining", hub.client.server_info().server);
-    hub.confirm(Op::Drain, params, &message).await
+    hub.confirm(Op::Drain, params).await
 }

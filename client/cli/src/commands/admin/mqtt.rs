@@ -59,13 +59,11 @@ pub(crate) async fn run(globals: &Globals, command: MqttCommand) -> Result<(), F
         }
         MqttCommand::Discard { id } => {
             let params = json!({ "session_id": id });
-            let message = format!("discarded session {id}");
-            hub.confirm(Op::Discard, params, &message).await
+            hub.confirm(Op::Discard, params).await
         }
         MqttCommand::Unretain { channel } => {
             let params = json!({ "channel": channel });
-            let message = format!("deleted the retained message of {channel}");
-            hub.confirm(Op::Unretain, params, &message).await
+            hub.confirm(Op::Unretain, params).await
         }
     }
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use hubbub_client::Error;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice, print_result, print_warning};
+use hubbub_console::output::{Output, print_notice, print_result, print_feedback};
 use hubbub_console::prompt;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
@@ -47,19 +47,18 @@ pub(crate) async fn two_factor(
         return turn_on(globals).await;
     };
     let params = json!({ "action": "off", "account": account });
-    let message = "two-factor authentication is off";
 
     if let Some(name) = &account {
         let admin = Runner::connect(globals, TokenUse::Admin).await?;
         let own = admin.client.account();
         if !own.is_some_and(|own| own.eq_ignore_ascii_case(name)) {
-            return admin.confirm(Op::Totp, params, message).await;
+            return admin.confirm(Op::Totp, params).await;
         }
     }
 
     let client = confirm_password(globals).await?;
     let hub = Runner { globals, client };
-    hub.confirm(Op::Totp, params, message).await
+    hub.confirm(Op::Totp, params).await
 }
 
 async fn turn_on(globals: &Globals) -> Result<(), Failure> {
@@ -139,24 +138,19 @@ pub(crate) async fn rekey(globals: &Globals, args: RekeyArgs) -> Result<(), Fail
     }
 
     let preview: RekeyReply = hub.call(Op::Rekey, json!({ "dry_run": true })).await?;
-    print_result(globals.json, &preview, |out| print_rekey(&preview, out))?;
+    print_result(globals.json, &preview, |out| {
+ print_feedback(out, &preview.feedback, |out| print_rekey(&preview, out))
+})?;
     if !stdin().is_terminal() || prompt::read_text("Type yes to replace the keys")?.trim() != "yes"
     {
         return Err(Failure::usage(
             "nothing was changed; confirm with yes, or pass --yes",
         ));
     }
-    hub.confirm(Op::Rekey, (), REPLACED).await
+    hub.confirm(Op::Rekey, ()).await
 }
 
-const REPLACED: &str = "replaced the hub's keys";
-
 fn print_rekey(reply: &RekeyReply, out: &mut Output) -> Result<(), Failure> {
-    out.line(if reply.replaced {
-        REPLACED
-    } else {
-        "If you replace the hub's keys:"
-    })?;
     for effect in &reply.effects {
         out.line(&format!("- {effect}"))?;
     }
@@ -169,5 +163,5 @@ fn print_rekey(reply: &RekeyReply, out: &mut Output) -> Result<(), Failure> {
     if reply.truncated {
         out.line("- and more: see hubbub routes, hubbub contacts and hubbub monitors")?;
     }
-    print_warning(out, reply.warning.as_deref())
+    Ok(())
 }

@@ -8,6 +8,8 @@ use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
 use chrono::DateTime;
 use clap::{Args, Subcommand};
+use hubbub_shared::protocol::spec::Priority;
+use hubbub_console::output::print_feedback;
 use hubbub_client::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryReason, PagingStatus};
 use hubbub_client::{AlertFilter, Client, Error};
 use hubbub_console::connect::Globals;
@@ -208,10 +210,7 @@ async fn change(
             // A closed output, as with `| head`, must not leave the other alerts unchanged.
             Ok(reply) => {
                 done += 1;
-                printed = printed.and_then(|()| match action {
-                    "note" => print_note(runner.globals, &reply),
-                    _ => print_change(runner.globals, &reply),
-                });
+                printed = printed.and_then(|()| print_change(runner.globals, &reply));
             }
             Err(failure) => {
                 if let Some(earlier) = last_failure
@@ -273,7 +272,7 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
         .left("BY", |alert| {
             or_dash(last_change(alert).1.map(|by| display_name(by)))
         })
-        .left("PRIORITY", |alert| priority_name(alert.priority))
+        .left("PRIORITY", |alert| Priority(alert.priority).to_string())
         .right("COUNT", |alert| alert.count)
         .right("ID", |alert| alert.id)
         .left("OPENED", |alert| format_timestamp(&alert.opened_at))
@@ -383,7 +382,7 @@ fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
             "tags",
             Some(notification.tags.join(", ")).filter(|it| !it.is_empty()),
         ),
-        ("priority", Some(priority_name(alert.priority))),
+        ("priority", Some(Priority(alert.priority).to_string())),
         ("count", Some(alert.count.to_string())),
         ("opened", Some(opened)),
         ("escalated", event(&alert.escalated_at, &alert.escalated_by)),
@@ -472,32 +471,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
 /// Prints an alert's state after `ack`, `escalate` or `resolve`. The line says so if the alert was
 /// already in that state.
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
-    let alert = &reply.alert;
-    let (state, by) = match alert.state {
-        AlertState::Open => ("escalated, and open until somebody acknowledges it", None),
-        _ => last_change(alert),
-    };
-    let already = if reply.duplicate { "was already " } else { "" };
-    let mut line = format!("alert {} in {} {already}{state}", alert.key, alert.channel);
-    if let Some(by) = by {
-        line += &format!(" by {}", display_name(by));
-    }
-    if let (AlertState::Acked, Some(until)) = (alert.state, &alert.acked_until) {
-        line += &format!("; it reopens {}", format_timestamp(until));
-    }
-    if !alert.mine && alert.state == AlertState::Acked && !reply.duplicate {
-        line += "; it is not yours, so whoever it was paging is told";
-    }
-    if let Some(id) = alert.successor_id {
-        line += &format!("; a new one is open, with the ID {id}");
-    }
-    print_result(globals.json, reply, |out| out.line(&line))
-}
-
-fn print_note(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
-    let AlertInfo { key, channel, .. } = &reply.alert;
-    let line = format!("added a note to alert {key} in {channel}");
-    print_result(globals.json, reply, |out| out.line(&line))
+    print_result(globals.json, reply, |out| print_feedback(out, &reply.feedback, |_| Ok(())))
 }
 
 /// Returns how `alert` entered its current state, and who caused that.

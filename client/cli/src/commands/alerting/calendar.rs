@@ -28,9 +28,7 @@ pub(crate) async fn run(globals: &Globals, args: CalendarArgs) -> Result<(), Fai
     let params = json!({ "action": args.action });
     let hub = Runner::connect(globals, TokenUse::User).await?;
     if args.action == "delete" {
-        return hub
-            .confirm(Op::Calendar, params, "deleted your calendar feed")
-            .await;
+        return hub.confirm(Op::Calendar, params).await;
     }
     hub.print(Op::Calendar, params, |reply: &CalendarReply, out| {
         out.line(&reply.url)

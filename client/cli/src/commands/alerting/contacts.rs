@@ -1,17 +1,17 @@
 //! `hubbub contact`: manages the contact methods by which people are paged.
 
-use super::oncall::print_problems;
-use super::targets::{self, ConditionArgs, print_secret, read_target, status_columns};
-use super::{confirm_deletion, parse_duration_argument};
+use super::targets::{self, print_secret, read_target, status_columns};
 use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
+use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
+use hubbub_shared::protocol::spec::ContactSpec;
 use hubbub_client::delivery::TargetState;
 use hubbub_client::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::link::loopback_warning;
-use hubbub_console::output::{Output, print_notice, print_result};
+use hubbub_console::output::{Output, print_feedback, print_notice, print_result};
 use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
@@ -61,15 +61,9 @@ a browser's notifications, use the web client.")]
     Add {
         /// The target, `-` to read it from standard input, or the ID of a contact method
         target: String,
-        /// Send only pages, once they have been unacknowledged for this long; 0s for no delay
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration_argument)]
-        after: Option<String>,
-        /// A name for it, such as Work
-        #[arg(long)]
-        label: Option<String>,
         #[command(flatten)]
         #[serde(flatten)]
-        conditions: ConditionArgs,
+        spec: SpecArgs<ContactSpec>,
     },
     /// Enter the code that was sent to a contact method
     #[command(after_help = "Example:\n  hubbub contact verify 3 492817")]
@@ -131,13 +125,7 @@ pub(crate) async fn run(globals: &Globals, mut args: ContactArgs) -> Result<(), 
 
     match args.command {
         ContactCommand::Test { .. } => targets::test(hub, Op::Contact, &args).await,
-        ContactCommand::Retry { .. } => {
-            let message = "retrying the contact method";
-            hub.confirm(Op::Contact, &args, message).await
-        }
-        ContactCommand::Delete { dry_run, .. } => {
-            confirm_deletion(hub, Op::Contact, &args, "the contact method", dry_run).await
-        }
+        ContactCommand::Retry { .. } | ContactCommand::Delete { .. } => hub.confirm(Op::Contact, &args).await,
         _ => add_or_verify(hub, &args).await,
     }
 }
@@ -182,7 +170,7 @@ async fn add_or_verify(hub: Runner<'_>, args: &ContactArgs) -> Result<(), Failur
         if let Some(code) = &qr_code {
             out.text(code)?;
         }
-        print_contact(&reply, out)
+        print_feedback(out, &reply.feedback, |out| print_contact(&reply, out))
     })?;
     if !reply.code_sent || globals.json || !stdin().is_terminal() {
         return Ok(());
@@ -201,16 +189,7 @@ async fn add_or_verify(hub: Runner<'_>, args: &ContactArgs) -> Result<(), Failur
 fn print_contact(reply: &ContactReply, out: &mut Output) -> Result<(), Failure> {
     let contact = &reply.contact;
     let id = contact.id;
-    let verb = if reply.created { "added " } else { "" };
-    let options = options(contact).map_or(String::new(), |text| format!(" ({text})"));
-    let is_verified = contact.status.state != TargetState::Unverified;
-    let state = if is_verified { "" } else { "not " };
-    let method = format!(
-        "{verb}contact method {id} of {}: {}{options}",
-        contact.person, contact.target
-    );
     if let Some(url) = &reply.topic_url {
-        out.line(&method)?;
         out.line(url)?;
         out.flush()?;
         print_notice("open that link on each phone, and keep it secret; it is shown only once");
@@ -218,21 +197,19 @@ fn print_contact(reply: &ContactReply, out: &mut Output) -> Result<(), Failure> 
             print_notice("a phone cannot reach that address; set --base-url to one that it can");
         }
     } else if contact.kind == "ntfy" {
-        out.line(&method)?;
+        out.flush()?;
         print_notice(&format!(
             "for a new link, delete it with hubbub contact delete {id}, and add it again"
         ));
-    } else {
-        out.line(&format!("{method}, {state}verified"))?;
     }
     print_secret(out, reply.secret.as_deref())?;
-    print_problems(out, reply.warning.as_deref())?;
+    out.flush()?;
 
     if reply.code_sent {
         print_notice(&format!(
             "a code was sent to it; enter it with: hubbub contact verify {id} CODE"
         ));
-    } else if !is_verified {
+    } else if contact.status.state == TargetState::Unverified {
         print_notice(&format!(
             "it receives nothing yet; to get a code, run: hubbub contact verify {id}"
         ));

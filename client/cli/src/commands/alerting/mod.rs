@@ -42,16 +42,6 @@ fn parse_duration_argument(text: &str) -> Result<String, String> {
     parse_period(text).map(duration_argument)
 }
 
-/// Like [`parse_duration_argument`], for `--every`.
-fn parse_interval(text: &str) -> Result<String, String> {
-    parse_duration_argument(match text {
-        "hour" | "hourly" => "1h",
-        "day" | "daily" => "1d",
-        "week" | "weekly" => "1w",
-        _ => text,
-    })
-}
-
 /// Fails if the command `list` reports a `noun` with this `name`, which `add` would then overwrite.
 async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Result<(), Failure> {
     let reply: Value = hub.call(list, ()).await?;
@@ -63,34 +53,8 @@ async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Resu
     Ok(())
 }
 
-/// Runs a command that deletes the item described by `what`, and prints a confirmation. With
-/// `is_dry_run`, the confirmation is worded as a preview.
-async fn confirm_deletion(
-    hub: Runner<'_>,
-    op: Op,
-    params: impl Serialize,
-    what: &str,
-    is_dry_run: bool,
-) -> Result<(), Failure> {
-    hub.print(op, params, |reply: &Done, out| {
-        match (reply.unchanged, is_dry_run) {
-            (true, _) => out.line("nothing changed")?,
-            (false, true) => out.line(&format!("would delete {what}"))?,
-            (false, false) => out.line(&format!("deleted {what}"))?,
-        }
-        oncall::print_problems(out, reply.warning.as_deref())
-    })
-    .await
-}
-
 /// Formats an optional RFC 3339 timestamp as a table cell.
 fn time_cell(at: &Option<String>) -> String {
     or_dash(at.as_deref().map(format_timestamp))
 }
 
-/// Returns the name of a priority from 1 to 5.
-pub(super) fn priority_name(priority: u8) -> String {
-    PRIORITIES
-        .get(usize::from(priority).wrapping_sub(1))
-        .map_or_else(|| priority.to_string(), |name| (*name).to_owned())
-}

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorReply, MonitorsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_warning};
+use hubbub_console::output::Output;
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::{format_millis, format_seconds};
@@ -107,14 +107,7 @@ pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> R
     let hub = Runner::connect(globals, token_use).await?;
     match &command {
         MonitorCommand::List(args) => hub.print(Op::Monitors, args, print_monitors).await,
-        MonitorCommand::Delete { channel } => {
-            let message = format!("deleted the monitor of {channel}");
-            hub.confirm(Op::Monitor, &command, &message).await
-        }
-        MonitorCommand::Forget { channel } => {
-            let message = format!("forgot {channel} until it reports again");
-            hub.confirm(Op::Monitor, &command, &message).await
-        }
+        MonitorCommand::Delete { .. } | MonitorCommand::Forget { .. } => hub.confirm(Op::Monitor, &command).await,
         MonitorCommand::Add(args) => {
             require_check(&hub, args).await?;
             hub.print(Op::Monitor, &command, print_monitor).await
@@ -179,13 +172,9 @@ fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure>
 
 /// Prints a monitor with its verdict or its ping URL.
 fn print_monitor(reply: &MonitorReply, out: &mut Output) -> Result<(), Failure> {
-    out.line(&reply.feedback.summary)?;
     out.text(&key_values(&details(reply), out.style))?;
     if reply.ping_url.contains("/v1/ping/TOKEN/") && reply.monitor.conditions.is_empty() {
         out.line("In the ping URL, replace TOKEN with your token.")?;
-    }
-    for warning in reply.feedback.warnings() {
-        print_warning(out, Some(&warning.to_string()))?;
     }
     Ok(())
 }

@@ -47,7 +47,9 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
         print_answer(&args, reply, out)?;
 
         let mut problems = unused_warnings(&reply.rotations, &reply.policies);
-        problems.extend(reply.problems.iter().map(ToString::to_string));
+        for problem in &reply.problems {
+ problems.push(problem.describe(&problem.recipient, local_time));
+}
         if problems.is_empty() {
             out.text("\nNo problems in the next two weeks.\n")?;
         } else {
@@ -55,7 +57,7 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
             out.text(&format!("\n{heading}\n"))?;
         }
         for problem in &problems {
-            print_wrapped(out, 2, &localize(problem))?;
+            print_wrapped(out, 2, problem)?;
         }
 
         if !reply.policies.is_empty() {
@@ -142,27 +144,6 @@ fn first_page(policy: &PolicyInfo) -> String {
     format!("policy {} pages nobody", policy.name)
 }
 
-/// Rewrites the times in a sentence of the hub, such as `2027-01-04T08:00Z`, in the user's zone.
-pub(super) fn localize(sentence: &str) -> String {
-    let localize_word = |word: &str| match NaiveDateTime::parse_and_remainder(word, "%FT%RZ") {
-        Ok((time, rest)) => local_time(&time.and_utc().to_rfc3339()) + rest,
-        Err(_) => word.to_owned(),
-    };
-    Vec::from_iter(sentence.split(' ').map(localize_word)).join(" ")
-}
-
-/// Like [`print_warning`], but with one line for each coverage problem, and in the user's zone.
-pub(super) fn print_problems(out: &mut Output, warning: Option<&str>) -> Result<(), Failure> {
-    let lines = localize(warning.unwrap_or_default())
-        .replace("; step ", "\nstep ")
-        .replace("; alerts ", "\nalerts ")
-        .replace("; rotation ", "\nrotation ")
-        .replace("; policy ", "\npolicy ");
-    lines
-        .lines()
-        .try_for_each(|line| print_warning(out, Some(line)))
-}
-
 /// Prints each policy with its steps, and whom they would page.
 pub(super) fn print_policies(
     policies: &[PolicyInfo],
@@ -201,7 +182,7 @@ pub(super) fn print_wrapped(out: &mut Output, indent: usize, text: &str) -> Resu
 
 /// Formats an RFC 3339 time in the user's zone, such as `Mon 4 Jan 09:00 CET`. The year is included
 /// if it is not obvious.
-pub(super) fn local_time(at: &str) -> String {
+pub(crate) fn local_time(at: &str) -> String {
     let Ok(time) = at.parse::<Timestamp>() else {
         return at.to_owned();
     };

@@ -12,7 +12,7 @@ use clap::builder::TypedValueParser;
 use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{print_error, print_notice, print_result};
+use hubbub_console::output::{print_warnings, print_notice, print_result};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
@@ -95,18 +95,18 @@ pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Fa
         alert = alert.header(&name, &value);
     }
     let reply = connection.drive(alert.open()).await?;
-    warn_if_unnoticed(&reply);
+    print_warnings(&reply.feedback);
 
     if let Some(timeout) = args.wait {
         if !args.quiet {
-            print_notice(&confirmation(&reply));
+            print_notice(&reply.feedback.summary);
         }
         let alert = wait(&mut connection, &reply.alert, timeout).await?;
         if !args.quiet {
             print_responder(globals, &alert)?;
         }
     } else if !args.quiet {
-        print_result(globals.json, &reply, |out| out.line(&confirmation(&reply)))?;
+        print_result(globals.json, &reply, |out| out.line(&reply.feedback.summary))?;
     }
     let _ = client.close().await;
     Ok(())
@@ -124,50 +124,6 @@ fn reject_action_as_channel(channel: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!(
         "use {correction}; for a channel named {channel}, write '#{channel}'"
     )))
-}
-
-fn warn_if_unnoticed(reply: &AlertReply) {
-    if reply.alert.state != AlertState::Open {
-        return;
-    }
-
-    let channel = escape_text(&reply.alert.channel);
-    if reply.subscribers == 0 && reply.targets == 0 {
-        print_error(&format!(
-            "warning: {channel} has no subscriber, and neither a policy nor a route leads to a \
-             target at this priority, so nobody is notified; see hubbub oncall {channel}"
-        ));
-    } else if reply.targets > 0 && reply.alert.paging == Some(PagingStatus::Nobody) {
-        print_error(&format!(
-            "warning: the alert pages nobody; see hubbub oncall {channel}"
-        ));
-    }
-    if let Some(until) = &reply.alert.silenced_until {
-        print_error(&format!(
-            "warning: {channel} is silenced; its pages and routes resume {}",
-            format_timestamp(until)
-        ));
-    }
-}
-
-fn confirmation(reply: &AlertReply) -> String {
-    let alert = &reply.alert;
-    let name = format!("alert {} in {}", alert.key, alert.channel);
-    match (&alert.acked_by, alert.count) {
-        (Some(_), 1) if alert.state == AlertState::Acked => {
-            format!("{name} has fired again, and is still snoozed")
-        }
-        (Some(by), count) if alert.state == AlertState::Acked => {
-            format!("{name} is already acknowledged by {by} (count {count})")
-        }
-        (_, count) if reply.duplicate => format!("{name} is already open (count {count})"),
-        (_, count @ 2..) => format!("reported news about {name} (count {count})"),
-        _ => format!(
-            "opened {name}, {}, {} of its policy and routes",
-            pluralize(reply.subscribers, "subscriber"),
-            pluralize(reply.targets, "target")
-        ),
-    }
 }
 
 async fn wait(

@@ -1,16 +1,17 @@
 //! `hubbub policy`: manages the escalation policies, which say who is paged for an alert.
 
-use super::oncall::{print_policies, print_problems};
-use super::targets::{self, ConditionArgs, print_secret, read_target};
-use super::{confirm_deletion, require_new};
+use super::oncall::print_policies;
+use super::targets::{self, print_secret, read_target};
+use super::require_new;
 use crate::commands::runner::{Runner, TokenUse};
+use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
 use hubbub_client::oncall::{PoliciesReply, PolicyReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
 use hubbub_shared::Op;
-use hubbub_shared::encoding::text::oncall::change_summary;
+use hubbub_shared::protocol::spec::{PolicySpec, split_step};
 use serde::Serialize;
 
 #[derive(Debug, Subcommand, Serialize)]
@@ -60,26 +61,17 @@ Examples:
   hubbub policy set default --step rotation:ops --step 15m=admins
 
 An alert follows the policy with the most specific pattern whose conditions it meets, or else the \
-one named default.")]
+one named default.
+
+An existing policy keeps the options that you leave out. The value off removes one, and --step \
+replaces all steps.")]
 pub(crate) struct SetPolicyArgs {
     /// Name of the policy
     #[serde(rename = "name")]
     policy: String,
-    /// Comma-separated channels and patterns whose alerts the policy covers
-    #[arg(long, value_name = "PATTERNS")]
-    channels: Option<String>,
-    /// Page these recipients, this long after paging begins (repeatable; replaces all steps)
-    #[arg(long = "step", value_name = "[DELAY=]RECIPIENT,…")]
-    steps: Vec<String>,
-    /// Page again at this interval until somebody acknowledges [default: auto, from 5m to 1h]
-    #[arg(long, value_name = "DURATION")]
-    repeat: Option<String>,
-    /// Reopen an alert this long after its acknowledgment [default: off, with a daily reminder]
-    #[arg(long, value_name = "DURATION")]
-    ack_timeout: Option<String>,
     #[command(flatten)]
     #[serde(flatten)]
-    conditions: ConditionArgs,
+    spec: SpecArgs<PolicySpec>,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -88,7 +80,7 @@ pub(crate) struct SetPolicyArgs {
 /// Runs `hubbub policy`.
 pub(crate) async fn run(globals: &Globals, mut command: PolicyCommand) -> Result<(), Failure> {
     if let PolicyCommand::Set(args) | PolicyCommand::Add(args) = &mut command {
-        for step in &mut args.steps {
+        for step in args.spec.values_mut("steps") {
             *step = read_targets(step)?;
         }
     }
@@ -106,39 +98,23 @@ pub(crate) async fn run(globals: &Globals, mut command: PolicyCommand) -> Result
             };
             hub.print(Op::Policies, (), print).await
         }
-        PolicyCommand::Delete { policy, dry_run } => {
-            let what = format!("policy {policy}");
-            confirm_deletion(hub, Op::Policy, &command, &what, *dry_run).await
-        }
+        PolicyCommand::Delete { .. } => hub.confirm(Op::Policy, &command).await,
         PolicyCommand::Test { .. } => targets::test(hub, Op::Policy, &command).await,
     }
 }
 
 /// Replaces each recipient `-` of a step with a target from standard input.
 fn read_targets(step: &str) -> Result<String, Failure> {
-    let (delay, recipients) = match step.split_once('=') {
-        Some((delay, _)) if !delay.contains(':') => step.split_at(delay.len() + 1),
-        _ => ("", step),
-    };
-    let recipients: Result<Vec<_>, _> = recipients.split(',').map(read_target).collect();
+    let (delay, recipients) = split_step(step);
+    let recipients: Result<Vec<_>, _> = recipients.map(read_target).collect();
     Ok(format!("{delay}{}", recipients?.join(",")))
 }
 
 fn print_change(reply: &PolicyReply, out: &mut Output) -> Result<(), Failure> {
-    out.line(&change_summary(&reply.changes, reply.dry_run))?;
     out.line("")?;
     print_policies(std::slice::from_ref(&reply.policy), false, out)?;
     for secret in &reply.secrets {
         print_secret(out, Some(secret))?;
-    }
-
-    // The warning covers all policies, but names only the problems that are new.
-    print_problems(out, reply.warning.as_deref())?;
-    let warning = reply.warning.as_deref().unwrap_or_default();
-    for problem in reply.problems.iter().map(ToString::to_string) {
-        if !warning.contains(&problem) {
-            print_problems(out, Some(&problem))?;
-        }
     }
     Ok(())
 }

@@ -1,14 +1,14 @@
 //! `hubbub provider`: manages the services that send mail and reach phones.
 
 use super::targets::{self, read_target};
-use super::{confirm_deletion, time_cell};
+use super::time_cell;
 use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::Subcommand;
 use hubbub_client::delivery::{PROVIDER_KINDS, ProvidersReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::Output;
+use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
 use serde::Serialize;
@@ -75,15 +75,13 @@ pub(crate) async fn run(globals: &Globals, mut command: ProviderCommand) -> Resu
     let hub = Runner::connect(globals, TokenUse::Admin).await?;
     match &command {
         ProviderCommand::Set { kind, .. } => {
-            let message =
-                format!("set provider {kind}; try it with: hubbub provider test {kind} TARGET");
-            hub.confirm(Op::Provider, &command, &message).await
+            hub.confirm(Op::Provider, &command).await?;
+            print_notice(&format!("try it with: hubbub provider test {kind} TARGET"));
+            Ok(())
         }
         ProviderCommand::List => hub.print(Op::Providers, (), print_providers).await,
         ProviderCommand::Test { .. } => targets::test(hub, Op::Provider, &command).await,
-        ProviderCommand::Delete { dry_run, .. } => {
-            confirm_deletion(hub, Op::Provider, &command, "the provider", *dry_run).await
-        }
+        ProviderCommand::Delete { .. } => hub.confirm(Op::Provider, &command).await,
     }
 }
 

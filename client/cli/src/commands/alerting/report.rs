@@ -53,10 +53,6 @@ pub(super) async fn run(hub: Runner<'_>, args: &ReportArgs) -> Result<(), Failur
     }
 
     hub.print(Op::Report, args, |reply: &ReportReply, out| {
-        print_warning(
-            out,
-            incompleteness(reply).as_deref().map(localize).as_deref(),
-        )?;
         if reply.truncated {
             print_notice("output truncated; name a policy to see the others");
         }

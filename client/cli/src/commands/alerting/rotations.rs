@@ -1,17 +1,19 @@
 //! `hubbub rotation`: manages the schedules in which people take turns being on call.
 
-use super::oncall::{local_time, localize, print_problems, print_wrapped};
-use super::{confirm_deletion, parse_duration_argument, parse_interval, require_new};
+use super::oncall::{local_time, print_wrapped};
+use super::{parse_duration_argument, require_new};
 use crate::commands::lists::report_empty;
 use crate::commands::runner::{Runner, TokenUse};
+use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
+use hubbub_shared::protocol::spec::RotationSpec;
 use hubbub_client::oncall::{RotationInfo, RotationReply, RotationsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::Table;
 use hubbub_shared::encoding::text::oncall::{
-    change_summary, reached_by, rotation_heading, unused_warnings,
+    reached_by, rotation_heading
 };
 use hubbub_shared::{Op, duration};
 use serde::Serialize;
@@ -77,27 +79,9 @@ pub(crate) struct SetArgs {
     #[command(flatten)]
     #[serde(flatten)]
     change: ChangeArgs,
-    /// Account names, in the order of their shifts
-    #[arg(value_name = "PERSON")]
-    people: Vec<String>,
-    /// Length of a shift, such as 12h, 1d or 1month [default: 1w]
-    #[arg(long, value_name = "DURATION", value_parser = parse_shift_length)]
-    every: Option<String>,
-    /// Time of a hand-over, such as 09:00 or 2027-01-04T09:00 [default: Mon 09:00, or Monday at the
-    /// start of --hours]
-    #[arg(long, value_name = "TIME")]
-    from: Option<String>,
-    /// Time zone of --from and --hours, such as Europe/Berlin [default: the rotation's, or yours
-    /// for a new one]
-    #[arg(long, value_name = "ZONE")]
-    tz: Option<String>,
-    /// Put people on call only during these hours, such as 'Mon-Fri 8-20', or always with off
-    #[arg(long)]
-    hours: Option<String>,
-    /// Date on which the first person takes over, which may be in the past [default: now, or the
-    /// order continues after whoever is on call]
-    #[arg(long, value_name = "DATE")]
-    start: Option<String>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    spec: SpecArgs<RotationSpec>,
     /// Apply the change now, starting again with the first person
     #[arg(long)]
     immediately: bool,
@@ -142,10 +126,7 @@ pub(crate) async fn run(globals: &Globals, command: RotationCommand) -> Result<(
     }
     match &command {
         RotationCommand::List(args) => hub.print(Op::Rotations, args, print_rotations).await,
-        RotationCommand::Delete(args) => {
-            let what = format!("rotation {}", args.rotation);
-            confirm_deletion(hub, Op::Rotation, &command, &what, args.dry_run).await
-        }
+        RotationCommand::Delete(_) => hub.confirm(Op::Rotation, &command).await,
         _ => hub.print(Op::Rotation, &command, print_change).await,
     }
 }
@@ -156,18 +137,9 @@ fn parse_length(text: &str) -> Result<String, String> {
     Ok(duration::parse(text).map_or(normalized, |_| text.to_owned()))
 }
 
-fn parse_shift_length(text: &str) -> Result<String, String> {
-    parse_interval(match text {
-        "month" | "monthly" => "1month",
-        _ => text,
-    })
-}
-
 fn print_change(reply: &RotationReply, out: &mut Output) -> Result<(), Failure> {
-    out.line(&localize(&change_summary(&reply.changes, reply.dry_run)))?;
     out.line("")?;
-    print_rotation(&reply.rotation, out)?;
-    print_problems(out, reply.warning.as_deref())
+    print_rotation(&reply.rotation, out)
 }
 
 fn print_rotations(list: &RotationsReply, out: &mut Output) -> Result<(), Failure> {
@@ -176,9 +148,6 @@ fn print_rotations(list: &RotationsReply, out: &mut Output) -> Result<(), Failur
             out.line("")?;
         }
         print_rotation(rotation, out)?;
-    }
-    for warning in unused_warnings(&list.rotations, &[]) {
-        print_problems(out, Some(&warning))?;
     }
     if list.truncated {
         out.flush()?;

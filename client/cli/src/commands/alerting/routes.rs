@@ -1,9 +1,11 @@
 //! `hubbub route`: manages the routes that forward messages to outside targets.
 
-use super::targets::{self, ConditionArgs, print_secret, read_target, status_columns};
+use super::targets::{self, print_secret, read_target, status_columns};
 use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
+use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
+use hubbub_shared::protocol::spec::RouteSpec;
 use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
@@ -16,7 +18,7 @@ use serde::Serialize;
 #[derive(Debug, Subcommand, Serialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(crate) enum RouteCommand {
-    /// Add a route, or replace the conditions of an existing one
+    /// Add a route, or change the given options of an existing one
     Add(Box<AddRouteArgs>),
     /// Change a route's source, target or conditions. It keeps its waiting notifications
     Set(Box<SetRouteArgs>),
@@ -81,7 +83,7 @@ pub(crate) struct AddRouteArgs {
     target: String,
     #[command(flatten)]
     #[serde(flatten)]
-    conditions: ConditionArgs,
+    spec: SpecArgs<RouteSpec>,
 }
 
 #[derive(Debug, Args, Serialize)]
@@ -100,7 +102,7 @@ pub(crate) struct SetRouteArgs {
     source: Option<String>,
     #[command(flatten)]
     #[serde(flatten)]
-    conditions: ConditionArgs,
+    spec: SpecArgs<RouteSpec>,
 }
 
 #[derive(Debug, Args, Serialize)]
@@ -125,34 +127,15 @@ pub(crate) async fn route(globals: &Globals, mut command: RouteCommand) -> Resul
     }
 
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
-    let message = match &command {
+    match &command {
         RouteCommand::Add(_) | RouteCommand::Set(_) => {
-            return hub.print(Op::Route, &command, print_route).await;
+            let print = |reply: &RouteReply, out: &mut Output| print_secret(out, reply.secret.as_deref());
+            hub.print(Op::Route, &command, print).await
         }
-        RouteCommand::List(args) => return hub.print(Op::Routes, args, print_routes).await,
-        RouteCommand::Test(_) => return targets::test(hub, Op::Route, &command).await,
-        // The target may contain a secret, so it is not printed.
-        RouteCommand::Delete(DeleteRouteArgs { route, target }) => match target {
-            Some(_) => format!("deleted the route from {route}"),
-            None => format!("deleted route {route}"),
-        },
-        RouteCommand::Retry(RouteIdArg { id }) => format!("retrying route {id}"),
-    };
-    hub.confirm(Op::Route, &command, &message).await
-}
-
-fn print_route(reply: &RouteReply, out: &mut Output) -> Result<(), Failure> {
-    let RouteInfo {
-        id, source, target, ..
-    } = &reply.route;
-    let verb = if reply.created { "added" } else { "updated" };
-    let line = format!("{verb} route {id} from {source} to {target}");
-    match format_conditions(&reply.route.conditions).as_str() {
-        "" => out.line(&line)?,
-        conditions => out.line(&format!("{line} ({conditions})"))?,
+        RouteCommand::List(args) => hub.print(Op::Routes, args, print_routes).await,
+        RouteCommand::Test(_) => targets::test(hub, Op::Route, &command).await,
+        RouteCommand::Delete(_) | RouteCommand::Retry(_) => hub.confirm(Op::Route, &command).await,
     }
-    print_secret(out, reply.secret.as_deref())?;
-    print_warning(out, reply.warning.as_deref())
 }
 
 fn print_routes(list: &RoutesReply, out: &mut Output) -> Result<(), Failure> {

@@ -90,30 +90,7 @@ pub(crate) async fn silence(globals: &Globals, mut args: SilenceArgs) -> Result<
     });
 
     let hub = Runner::connect(globals, TokenUse::Author).await?;
-    if time == "off" {
-        let message = match args.from {
-            Some(_) => format!("canceled the planned silence of {}", args.pattern),
-            None => format!("ended the silence of {}", args.pattern),
-        };
-        return hub.confirm(Op::Silence, params, &message).await;
-    }
-
-    hub.print(Op::Silence, params, |reply: &SilencesReply, out| {
-        for silence in &reply.silences {
-            let channel = &silence.channel;
-            let since = format_timestamp(&silence.since);
-            let until = format_timestamp(&silence.until);
-            out.line(&match (recurrence(silence), &args.from) {
-                (Some(hours), _) => format!("silenced {channel} {hours}"),
-                (None, Some(_)) => {
-                    format!("planned a silence of {channel}; it begins {since} and ends {until}")
-                }
-                (None, None) => format!("silenced {channel}; this silence ends {until}"),
-            })?;
-        }
-        print_warning(out, reply.warning.as_deref().map(localize).as_deref())
-    })
-    .await
+    hub.confirm(Op::Silence, params).await
 }
 
 /// Runs `hubbub silence list`.

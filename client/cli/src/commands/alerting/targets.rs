@@ -1,4 +1,4 @@
-//! Options and output shared by the commands for routes, contact methods and escalation policies.
+//! Input and output shared by the commands for routes, contact methods and escalation policies.
 
 use super::time_cell;
 use crate::commands::messaging::publish::parse_priority;
@@ -12,20 +12,6 @@ use hubbub_console::table::Table;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::pluralize;
 use serde::Serialize;
-
-#[derive(Debug, Args, Serialize)]
-pub(crate) struct ConditionArgs {
-    /// Apply only from this priority: min, low, default, high or max
-    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
-    priority: Option<String>,
-    /// Apply only during these hours, such as 8-22 or 'Mon-Fri 8-20', or always with off. Routes
-    /// and contact methods send priority max at any hour
-    #[arg(long, value_name = "HOURS")]
-    hours: Option<String>,
-    /// Time zone of --hours, such as Europe/Berlin [default: the one that they have, or else yours]
-    #[arg(long, value_name = "ZONE")]
-    tz: Option<String>,
-}
 
 /// Returns `argument`, or a line of standard input if it is `-`. That keeps a secret target out of
 /// the shell's history.

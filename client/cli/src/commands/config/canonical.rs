@@ -1,34 +1,22 @@
 //! Turns the hub's description of something into its canonical [`Entry`].
 //!
-//! Lists and the replies to dry runs have the same form, so only the hub decides whether two
-//! spellings mean the same.
+//! Lists and the replies to dry runs have the same spec, so only the hub decides whether two
+//! spellings mean the same. This module only puts variables in place of the secrets.
 
 use super::entry::{Entry, Kind, Secret};
 use super::variables::name_for;
-use crate::commands::alerting::priority_name;
-use hubbub_client::delivery::{Conditions, MonitorInfo, RouteInfo, SilenceInfo};
-use hubbub_client::oncall::{PolicyInfo, RotationInfo};
+use hubbub_client::delivery::{MonitorInfo, RouteInfo, SilenceInfo};
+use hubbub_client::oncall::{PolicyInfo, RecipientInfo, RotationInfo};
 use hubbub_client::reply::TokenInfo;
-use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::escape::hex;
-use hubbub_shared::encoding::text::delivery::format_seconds;
-use hubbub_shared::encoding::text::oncall::format_shift_length;
 use hubbub_shared::names::{fold_case, literal};
 use hubbub_shared::protocol::access::Rule;
-use hubbub_shared::protocol::oncall::DEFAULT_SHIFT_S;
+use hubbub_shared::protocol::spec::split_step;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 /// What is shown of a secret that has no public part.
 const MASK: &str = "…";
-
-/// The hand-over of a weekly rotation without hours, unless it has another.
-const HAND_OVER: &str = "Mon 09:00";
-
-/// Returns `value` unless it is the `default`.
-fn unless<T: PartialEq>(default: T, value: T) -> Option<T> {
-    (value != default).then_some(value)
-}
 
 impl Entry {
     /// Adds a secret, and returns the text that stands for it.
@@ -66,12 +54,6 @@ impl Entry {
             reference,
         })
     }
-
-    fn set_conditions(&mut self, conditions: &Conditions) {
-        self.set("priority", conditions.priority.map(priority_name));
-        self.set("hours", conditions.hours.clone());
-        self.set("tz", conditions.tz.clone());
-    }
 }
 
 pub(super) fn rule(who: &str, rule: &Rule) -> Entry {
@@ -107,50 +89,26 @@ pub(super) fn channel(name: &str, topic: &str, keep: Option<String>) -> Entry {
 }
 
 pub(super) fn rotation(rotation: &RotationInfo) -> Entry {
-    let mut entry = Entry::new(Kind::Rotation, &rotation.name);
-    entry.set("people", rotation.people.clone());
-    let every_s = rotation.every_s;
-    entry.set(
-        "every",
-        unless(DEFAULT_SHIFT_S, every_s).map(format_shift_length),
-    );
-    if rotation.from != HAND_OVER || rotation.hours.is_some() || whole_months(every_s).is_some() {
-        entry.set("from", &*rotation.from);
-    }
-    entry.set("hours", rotation.hours.clone());
-    entry.set("tz", &*rotation.tz);
-    entry.set("start", &*rotation.start);
-    entry
+    let spec = rotation.spec.clone().unwrap_or_default();
+    Entry::with_spec(Kind::Rotation, &rotation.name, &spec)
 }
 
 pub(super) fn policy(policy: &PolicyInfo) -> Entry {
-    let mut entry = Entry::new(Kind::Policy, &policy.name);
-    let channels = policy.channels.iter().map(|it| literal(it));
-    entry.set("channels", Vec::from_iter(channels));
-    entry.set_conditions(&policy.conditions);
-    entry.set("repeat", policy.repeat_s.map(format_seconds));
-    entry.set("ack-timeout", policy.ack_timeout_s.map(format_seconds));
-
+    let spec = policy.spec.clone().unwrap_or_default();
+    let mut entry = Entry::with_spec(Kind::Policy, &policy.name, &spec);
+    let described = policy.steps.iter().flat_map(|step| &step.recipients);
     let mut steps = Vec::new();
-    for step in &policy.steps {
-        let mut recipients = Vec::new();
-        for it in &step.recipients {
-            recipients.push(match &it.target {
-                Some(masked) => {
-                    entry.add_target(masked, it.secret_id.as_deref(), it.recipient.clone())
+    for step in &spec.steps {
+        let (delay, recipients) = split_step(step);
+        let recipients = recipients.map(|recipient| {
+            match described.clone().find(|info| info.recipient == recipient) {
+                Some(RecipientInfo { target: Some(masked), secret_id, .. }) => {
+                    entry.add_target(masked, secret_id.as_deref(), recipient.to_owned())
                 }
-                None => it.recipient.clone(),
-            });
-        }
-        // `admins` is listed once for each admin.
-        recipients.dedup();
-        let recipients = recipients.join(",");
-        match step.after_s {
-            0 if steps.is_empty() => steps.push(recipients),
-            // The hub adds this step for its own alerts.
-            0 => {}
-            after_s => steps.push(format!("{}={recipients}", format_seconds(after_s))),
-        }
+                _ => recipient.to_owned(),
+            }
+        });
+        steps.push(delay.to_owned() + &Vec::from_iter(recipients).join(","));
     }
     entry.set("step", steps);
     entry
@@ -166,21 +124,19 @@ pub(super) fn is_implicit(entry: &Entry) -> bool {
     }
 }
 
-pub(super) fn silence(silence: &SilenceInfo) -> Entry {
-    let mut entry = Entry::new(Kind::Silence, &literal(&silence.channel));
-    entry.id += &format!(" {}", silence.hours.as_deref().unwrap_or_default());
-    entry.set("hours", silence.hours.clone());
-    entry.set("tz", silence.tz.clone());
-    entry.set("reason", &*silence.reason);
-    entry
+/// Returns `None` for a silence that ends.
+pub(super) fn silence(silence: &SilenceInfo) -> Option<Entry> {
+    let spec = silence.spec.as_ref()?;
+    let mut entry = Entry::with_spec(Kind::Silence, &literal(&silence.channel), spec);
+    entry.id += &format!(" {}", spec.hours.as_ref()?);
+    Some(entry)
 }
 
 pub(super) fn route(route: &RouteInfo) -> Entry {
-    let mut entry = Entry::new(Kind::Route, &literal(&route.source));
+    let mut entry = Entry::with_spec(Kind::Route, &literal(&route.source), &route.spec);
     entry.id = route.id.to_string();
     let target = entry.add_target(&route.target, route.secret_id.as_deref(), entry.id.clone());
     entry.set("target", target);
-    entry.set_conditions(&route.conditions);
     entry
 }
 

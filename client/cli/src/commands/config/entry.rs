@@ -2,7 +2,7 @@
 
 use hubbub_shared::clock;
 use hubbub_shared::names::fold_case;
-use hubbub_shared::protocol::spec::{Key, MonitorSpec, Shape, Spec};
+use hubbub_shared::protocol::spec::{Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, Shape, SilenceSpec, Spec};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use strum::{Display, EnumString, VariantNames};
@@ -42,52 +42,26 @@ const CHANNEL: &[Key] = &[
     Key::text("keep"),
     Key::list("members"),
 ];
-const ROTATION: &[Key] = &[
-    Key::text("name").required(),
-    Key::list("people").required(),
-    Key::text("every"),
-    Key::text("from"),
-    Key::text("hours"),
-    Key::text("tz"),
-    Key::text("start"),
-];
-const POLICY: &[Key] = &[
-    Key::text("name").required(),
-    Key::list("channels").channel(),
-    Key::text("priority"),
-    Key::text("hours"),
-    Key::text("tz"),
-    Key::list("steps").named("step").required().secret(),
-    Key::text("repeat"),
-    Key::text("ack_timeout").named("ack-timeout"),
-];
-const SILENCE: &[Key] = &[
-    Key::text("channel").required().channel(),
-    Key::text("hours").required(),
-    Key::text("tz"),
-    Key::text("reason"),
-];
+const NAME: &[Key] = &[Key::text("name").required()];
+const SILENCE: &[Key] = &[Key::text("channel").required().channel()];
 const ROUTE: &[Key] = &[
     Key::text("source").required().channel(),
     Key::text("target").required().secret(),
-    Key::text("priority"),
-    Key::text("hours"),
-    Key::text("tz"),
 ];
 const MONITOR: &[Key] = &[Key::text("channel").required()];
 
 impl Kind {
-    /// Returns the keys in the order of an export.
+    /// Returns the keys in the order of an export: those that name an entry, and those of its spec.
     pub(super) fn keys(self) -> impl Iterator<Item = &'static Key> + Clone {
         let (own, spec): (_, &[Key]) = match self {
             Kind::Program => (PROGRAM, &[]),
             Kind::Access => (ACCESS, &[]),
             Kind::Token => (TOKEN, &[]),
             Kind::Channel => (CHANNEL, &[]),
-            Kind::Rotation => (ROTATION, &[]),
-            Kind::Policy => (POLICY, &[]),
-            Kind::Silence => (SILENCE, &[]),
-            Kind::Route => (ROUTE, &[]),
+            Kind::Rotation => (NAME, RotationSpec::KEYS),
+            Kind::Policy => (NAME, PolicySpec::KEYS),
+            Kind::Silence => (SILENCE, SilenceSpec::KEYS),
+            Kind::Route => (ROUTE, RouteSpec::KEYS),
             Kind::Monitor => (MONITOR, MonitorSpec::KEYS),
         };
         own.iter().chain(spec)
@@ -301,7 +275,7 @@ mod tests {
             (Op::Rotation, Kind::Rotation, &["for"]),
             (Op::Policy, Kind::Policy, &[]),
             // A silence that begins or ends is temporary.
-            (Op::Silence, Kind::Silence, &["from", "for"]),
+            (Op::Silence, Kind::Silence, &["from", "for", "by"]),
             (Op::Route, Kind::Route, &["route_id"]),
             (Op::Monitor, Kind::Monitor, &[]),
         ];

@@ -191,9 +191,7 @@ async fn paging_entries(client: &Client) -> Result<Vec<Entry>, Failure> {
 
     let list: SilencesReply = Call::new(Op::Silences, json!({})).send(client).await?;
     check_complete(list.truncated, "silences")?;
-    let silences = list.silences.iter();
-    let lasting = silences.filter(|it| it.hours.is_some() && it.recurs_until.is_none());
-    entries.extend(lasting.map(canonical::silence));
+    entries.extend(list.silences.iter().filter_map(canonical::silence));
     Ok(entries)
 }
 

@@ -17,17 +17,18 @@ use self::hub::Snapshot;
 use self::plan::{Action, Plan};
 use self::progress::Progress;
 use clap::{Args, Subcommand};
+use hubbub_client::feedback::{Feedback, Warning, WarningCode};
 use hubbub_client::{Client, Options};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::{Exit, Failure};
 use hubbub_console::output::{Output, print_error, print_notice, print_result};
 use hubbub_console::private_file::open_private;
 use hubbub_console::prompt;
-use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::{Op, config_file};
+use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -173,12 +174,11 @@ fn print_plan(plan: &Plan, out: &mut Output) -> Result<(), Failure> {
             }
         }
         for line in change.notes.iter().flat_map(|note| note.lines()) {
-            out.line(&format!("  {}", localize(line)))?;
+            out.line(&format!("  {line}"))?;
         }
     }
     for warning in plan.risks.iter().chain(&plan.warnings) {
-        // The hub joins its warnings with semicolons.
-        let warning = format!("warning: {}", localize(warning).replace("; ", ";\n  "));
+        let warning = format!("warning: {warning}");
         warning.lines().try_for_each(|line| out.line(line))?;
     }
     if plan.changes.is_empty() {
@@ -238,7 +238,7 @@ async fn apply(client: &Client, plan: &Plan, args: &ApplyArgs) -> Result<(), Fai
 
     let warnings = send_all(client, plan, &mut secrets).await?;
     for warning in warnings {
-        print_error(&format!("warning: {}", escape_text(&localize(&warning))));
+        print_error(&format!("warning: {warning}"));
     }
     print_notice(&format!(
         "applied {}",
@@ -279,8 +279,11 @@ async fn send_all(
         // The warnings about one rotation or policy describe a state that does not last.
         let deletes_route = call.op == Op::Route && call.arguments["action"] == "delete";
         if deletes_route || matches!(call.op, Op::Account | Op::Token | Op::Private | Op::Monitor) {
-            let warning = reply["warning"].as_str();
-            latest_warnings.insert(title, warning.map(|it| format!("{title}: {it}")));
+            let feedback = Feedback::deserialize(&reply).unwrap_or_default();
+            // The monitors that page nobody are counted below.
+            let is_listed = |warning: &&Warning| call.op != Op::Monitor || warning.code != WarningCode::PagesNobody;
+            let listed = feedback.warnings().iter().filter(is_listed);
+            latest_warnings.insert(title, Vec::from_iter(listed.map(|warning| format!("{title}: {warning}"))));
         }
         if reply["targets"] == 0 {
             unpaged.extend(call.arguments["channel"].as_str());

@@ -1,7 +1,7 @@
 //! Compares a file with a hub, and puts the commands that make them equal in a safe order.
 
 use super::canonical::is_implicit;
-use super::check::{CheckError, Checked, Checker, Generated};
+use super::check::{CheckError, Checked, Checker, Generated, warnings};
 use super::entry::{Entry, Kind};
 use super::file::{MAX_MISTAKES, Mistake, format_options};
 use super::hub::{Call, Snapshot};
@@ -248,7 +248,8 @@ impl Planner<'_> {
         Ok(match entry.kind {
             Kind::Access => {
                 let preview = deletion(entry).remove(0).with("dry_run", true);
-                preview.send::<Done>(self.client).await?.warning
+                let reply: Done = preview.send(self.client).await?;
+ warnings(&reply.feedback).reduce(|first, second| first + "\n" + &second)
             }
             Kind::Token => Some(format!("its ID is {}", entry.id)),
             Kind::Route => {
@@ -292,13 +293,11 @@ impl Planner<'_> {
             json!({ "action": "set", "name": "default", "dry_run": true, "assume": assumed });
         let reply: PolicyReply = Call::new(Op::Policy, call).send(self.client).await?;
         let changes_rules = self.plan.calls.iter().any(|(_, call)| call.op == Op::Allow);
-        self.plan.warnings.extend(reply.warning.map(|warning| {
-            if changes_rules {
-                warning + "; this does not take the changes to access rules into account"
-            } else {
-                warning
-            }
-        }));
+        self.plan.warnings.extend(warnings(&reply.feedback));
+        if changes_rules && !reply.feedback.warnings().is_empty() {
+            let warning = "this does not take the changes to access rules into account";
+            self.plan.warnings.push(warning.to_owned());
+        }
         Ok(())
     }
 }

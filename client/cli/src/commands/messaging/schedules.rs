@@ -95,16 +95,14 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
     if let Some(id) = args.cancel {
         let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
         let params = json!({ "schedule_id": id });
-        let message = format!("canceled {id}");
-        return hub.confirm(Op::Cancel, params, &message).await;
+        return hub.confirm(Op::Cancel, params).await;
     }
     if let Some(key) = args.cancel_key {
         // Each user has separate keys. Do not log in as the server's operator, because the hub
         // would then search the operator's keys instead.
         let hub = Runner::connect(globals, TokenUse::User).await?;
         let params = json!({ "channel": args.pattern, "key": key });
-        let message = format!("canceled {key}");
-        return hub.confirm(Op::Cancel, params, &message).await;
+        return hub.confirm(Op::Cancel, params).await;
     }
 
     let params = json!({ "match": args.pattern });

@@ -81,8 +81,7 @@ pub(crate) async fn run(globals: &Globals, args: InviteArgs) -> Result<(), Failu
         Some(InviteCommand::Delete { id }) => {
             // `label` holds the ID of the invitation to delete.
             let params = json!({ "action": "delete", "label": id });
-            let message = format!("deleted invitation {id}");
-            hub.confirm(Op::Invite, params, &message).await
+            hub.confirm(Op::Invite, params).await
         }
     }
 }

@@ -70,17 +70,7 @@ pub(crate) async fn private(globals: &Globals, command: PrivateCommand) -> Resul
     }
 
     let hub = Runner::connect(globals, TokenUse::PreferAccount).await?;
-    hub.print(Op::Private, params, |reply: &MembersReply, out| {
-        let channel = render::channel_label(&reply.channel);
-        let status = match (reply.private, reply.members.as_slice()) {
-            (false, _) => "public".to_owned(),
-            (true, []) => "private, without members".to_owned(),
-            (true, members) => format!("private: @{}", members.join(" @")),
-        };
-        out.line(&format!("{channel} is {status}"))?;
-        print_warning(out, reply.warning.as_deref())
-    })
-    .await
+    hub.confirm(Op::Private, params).await
 }
 
 async fn list(globals: &Globals) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::{Client, Credential, FactorProof, Login, Principal};
 use hubbub_net::logging::audit::Actor;
+use hubbub_shared::protocol::feedback::Warning;
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -16,15 +17,15 @@ use std::sync::Arc;
 
 impl OwnedCall {
     /// Commits the changes that `plan` records, and waits until they are enforced. The caller's next
-    /// message thus cannot reach a client whose access was just revoked. Returns the warning for the
-    /// caller, if any.
+    /// message thus cannot reach a client whose access was just revoked. Returns the warnings for the
+    /// caller.
     ///
     /// The caller is authorized again, and `plan` runs, inside the transaction, while the cache
     /// matches the database.
     pub(crate) async fn change_acl(
         self: &Arc<Self>,
         plan: impl Fn(&OwnedCall, &AclCache, &mut AclChanges) -> Result<()> + Send + 'static,
-    ) -> Result<Option<String>> {
+    ) -> Result<Vec<Warning>> {
         self.change_acl_as(self.caller.actor(), plan).await
     }
 
@@ -33,7 +34,7 @@ impl OwnedCall {
         self: &Arc<Self>,
         actor: Actor,
         plan: impl Fn(&OwnedCall, &AclCache, &mut AclChanges) -> Result<()> + Send + 'static,
-    ) -> Result<Option<String>> {
+    ) -> Result<Vec<Warning>> {
         let server = &self.server;
         server.require_shared_database()?;
 
@@ -70,11 +71,11 @@ impl OwnedCall {
         for silence in consequences.lifted {
             silences::commands::announce(self, silence, true).await;
         }
-        Ok(consequences.warning)
+        Ok(consequences.warnings)
     }
 
     /// Runs [`OwnedCall::change_acl`], and replies with `summary`. If the command has `dry_run=on`,
-    /// this writes nothing, and returns the warning that the change would cause.
+    /// this writes nothing, and returns the warnings that the change would cause.
     pub(super) async fn change_or_preview_acl(
         self: &Arc<Self>,
         summary: String,
@@ -98,8 +99,8 @@ impl OwnedCall {
 }
 
 /// Returns the reply to a committed change.
-pub(crate) fn done(summary: String, warning: Option<String>) -> Result<Reply> {
-    Ok(Reply::Done(Done::new(summary).with_warning(warning)))
+pub(crate) fn done(summary: String, warnings: impl IntoIterator<Item = Warning>) -> Result<Reply> {
+    Ok(Reply::Done(Done::new(summary).with(warnings)))
 }
 
 /// Returns `true` if `changes` create an account, a token, a rule or a ban.

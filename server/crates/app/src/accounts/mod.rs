@@ -40,6 +40,7 @@ use hubbub_auth::{
 use hubbub_broker::quota::memory;
 use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
 use hubbub_net::rt;
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::datetime::Tense;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
@@ -410,7 +411,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
             label,
             restrictions,
             expires_at: expires_at.map(format_time),
-            warning: None,
+            feedback: Feedback::default(),
         }));
     }
 
@@ -430,6 +431,8 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
         let latest = now + MAX_SSO_TOKEN_TTL;
         token.expires_at = Some(token.expires_at.unwrap_or(latest).min(latest));
     }
+    let lack = server.access.token_warning(&token);
+    let warning = lack.map(|lack| WarningCode::NoEffect.saying(format!("the token {lack}")));
     let reply = Reply::Token(TokenReply {
         token: secret,
         id: id.clone(),
@@ -437,7 +440,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
         label: token.label.clone(),
         restrictions: token.restrictions.clone(),
         expires_at: token.expires_at.map(format_time),
-        warning: server.access.token_warning(&token),
+        feedback: Feedback::default().with(warning),
     });
 
     let limited_namespace = (!call.is_admin()).then(|| principal.namespace());
@@ -639,9 +642,7 @@ async fn set_rule(call: Arc<OwnedCall>, access: Option<Access>, is_dry_run: bool
         }
         rule_warning::check(acl, call.login(), &grantee, &subject, level)
     });
-    let warnings = check.await.into_iter().chain(consequences);
-    let warning = warnings.reduce(|first, second| format!("{first}; {second}"));
-    done(summary, warning)
+    done(summary, check.await.into_iter().chain(consequences))
 }
 
 /// Sets the welcome message that new clients receive on all servers.

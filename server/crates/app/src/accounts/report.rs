@@ -11,7 +11,9 @@ use crate::paging::monitors;
 use crate::paging::oncall::policy::Recipient;
 use hubbub_auth::records::{Account, Role, Token};
 use hubbub_broker::{AccountId, Principal};
-use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::protocol::feedback::WarningCode::{Coverage, Exposed, Remains, SideEffect};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
+use hubbub_shared::encoding::text::{pluralize, shell_word};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::Permission;
 use hubbub_store::messages::channels;
@@ -23,12 +25,12 @@ const MAX_LISTED: usize = 50;
 /// The warnings and notifications about one change.
 #[derive(Default)]
 pub(super) struct Report {
-    /// The clauses of the warning for the change's author.
-    pub warnings: Vec<String>,
+    /// The warnings for the change's author.
+    pub warnings: Vec<Warning>,
     /// The first line of the message to the admins, such as `The account ann is banned.`
     pub headline: Option<String>,
     /// The clauses of a message to every admin.
-    pub for_admins: Vec<String>,
+    pub for_admins: Vec<Warning>,
     /// The messages to the affected accounts.
     pub notices: Vec<SecurityNotice>,
 }
@@ -49,7 +51,7 @@ impl Report {
                 (None, Some(token)) => report.notices.extend(announce_token(change, id, token)),
                 (Some(token), None) if changes.tokens.len() == 1 && changes.accounts.is_empty() => {
                     let added = added_by(sql, change, &token.account, Some(id))?;
-                    add_clause(&mut report.warnings, "what it added keeps working", added);
+                    report.warnings.extend(list(Remains, "what the token added keeps working", added));
                 }
                 _ => {}
             }
@@ -58,9 +60,9 @@ impl Report {
         if changes.accounts.is_empty() {
             let devices = change
                 .ended_contacts()
-                .map(|it| format!("the {}", it.describe()));
+                .map(|device| Item::from(format!("the {}", device.describe())));
             let introduction = "these are not paged until somebody logs in there again";
-            add_clause(&mut report.warnings, introduction, devices.collect());
+            report.warnings.extend(list(SideEffect, introduction, devices.collect()));
         }
 
         if changes.affects_acl() && report.for_admins.is_empty() {
@@ -72,18 +74,18 @@ impl Report {
                 let is_own =
                     owner.account().is_some() && owner.account() == change.author.account();
                 if !is_own && change.loses(owner, &[Permission::Write], &monitor.channel) {
-                    let list = if monitor.has_ping_url {
+                    let items = if monitor.has_ping_url {
                         &mut urls
                     } else {
                         &mut others
                     };
-                    list.push(describe_monitor(&monitor));
+                    items.push(describe_monitor(&monitor));
                 }
             }
             let introduction = "somebody who has lost access to a channel still knows";
-            add_clause(&mut report.for_admins, introduction, abbreviate(urls));
+            report.for_admins.extend(list(Exposed, introduction, abbreviate(urls)));
             let introduction = "somebody who has lost access to its channels has added";
-            add_clause(&mut report.for_admins, introduction, abbreviate(others));
+            report.for_admins.extend(list(Remains, introduction, abbreviate(others)));
         }
         if change.is_by_admin() {
             report.warnings.extend(report.for_admins.clone());
@@ -131,19 +133,20 @@ impl Report {
         let added = added_by(sql, change, name, None)?;
         let kept = format!("what {name} added keeps working");
         let Some(event) = event else {
-            add_clause(&mut self.warnings, &kept, added);
+            self.warnings.extend(list(Remains, &kept, added));
             return Ok(());
         };
 
         self.headline = Some(format!("The account {name} is {event}."));
         let clauses = &mut self.for_admins;
-        add_clause(clauses, &kept, added);
+        clauses.extend(list(Remains, &kept, added));
         if is_deleted {
             let owner = acl::channel_owner(&account.password_principal());
-            let owned = abbreviate(channels::owned_by(sql, &owner)?);
-            add_clause(clauses, "the admins now own the channels", owned);
+            let owned = channels::owned_by(sql, &owner)?.into_iter().map(Item::from);
+ let owned = abbreviate(owned.collect());
+            clauses.extend(list(SideEffect, "the admins now own the channels", owned));
             let skipping = format!("these skip {name} until you change them");
-            add_clause(clauses, &skipping, named_in(table, &account.id()));
+            clauses.extend(list(Coverage, &skipping, named_in(table, &account.id())));
         }
         if is_deleted || is_banned {
             self.add_ways_back(change, account);
@@ -156,10 +159,10 @@ impl Report {
         let changes = change.changes;
         let name = &account.name;
         if account.oidc_id.is_some() && !changes.accounts.is_empty() {
-            self.warnings.push(format!(
+            self.warnings.push(Exposed.saying(format!(
                 "{name} can get a new account through single sign-on; only a ban of an existing \
                  account, or removal at the provider, keeps a person out"
-            ));
+            )));
         }
         if !account.can_log_in() {
             return;
@@ -167,11 +170,11 @@ impl Report {
         let mut open = Vec::new();
         for (id, invitation) in change.before.cache().invitations() {
             if invitation.expires_at > change.now && !changes.invitations.contains_key(id) {
-                open.push(id.to_owned());
+                open.push(Item::from(id.to_owned()));
             }
         }
         let introduction = format!("{name} can sign up again with the link of an open invitation");
-        add_clause(&mut self.warnings, &introduction, abbreviate(open));
+        self.warnings.extend(list(Exposed, &introduction, abbreviate(open)));
     }
 }
 
@@ -185,14 +188,10 @@ pub(crate) fn by_other(author: &Principal, account: &AccountId) -> String {
     }
 }
 
-/// Formats the `clauses` of a warning as a message to a person. Omits the suggested commands.
-pub(super) fn to_message(headline: Option<String>, clauses: &[String]) -> String {
+/// Formats warnings as a message to a person, without their hints.
+pub(super) fn to_message(headline: Option<String>, warnings: &[Warning]) -> String {
     let mut lines = Vec::from_iter(headline);
-    for line in clauses.iter().flat_map(|clause| clause.lines()) {
-        let text = match line.rsplit_once(" (") {
-            Some((text, hint)) if hint.contains("hubbub ") && hint.ends_with(')') => text,
-            _ => line,
-        };
+    for text in warnings.iter().map(|warning| &warning.message) {
         let mut chars = text.chars();
         let initial = chars.next().map(|it| it.to_ascii_uppercase());
         lines.push(initial.into_iter().chain(chars).collect());
@@ -261,7 +260,7 @@ pub(super) fn announce_removals(change: &Comparison<'_>) -> Vec<RemovalNotice> {
 
 /// Lists the account's devices, tokens and contact methods that a new password revokes, and those
 /// that keep working.
-fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
+fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<Warning> {
     let Comparison { table, now, .. } = change;
     let cache = change.before.cache();
     let mut ended = Vec::new();
@@ -277,14 +276,14 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
                 "the {name}, which is not paged until you add it again"
             ));
         } else {
-            kept.push(format!("the {name} (hubbub contact delete {})", contact.id));
+            let remedy = format!("hubbub contact delete {}", contact.id);
+ kept.push(Item::new(format!("the {name}"), remedy));
         }
     }
     // An admin who takes an account back from a thief must know that the thief may have added it.
     if !change.author.has_account_name(key) && change.before.has_second_factor(key) {
-        kept.push(format!(
-            "two-factor authentication (hubbub account 2fa off {key})"
-        ));
+        let remedy = format!("hubbub account 2fa off {key}");
+ kept.push(Item::new("two-factor authentication".to_owned(), remedy));
     }
     let mut sessions = 0;
     let tokens = cache.tokens_of(key);
@@ -293,7 +292,8 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
         if token.is_session() {
             sessions += 1;
         } else if token.is_write_only() {
-            kept.push(format!("the write-only {name} (hubbub token delete {id})"));
+            let remedy = format!("hubbub token delete {id}");
+ kept.push(Item::new(format!("the write-only {name}"), remedy));
         } else {
             ended.push(format!("the {name}"));
         }
@@ -302,10 +302,10 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<String> {
     let invitations = change.changes.invitations.len();
     ended.extend((invitations > 0).then(|| pluralize(invitations, "invitation")));
 
-    let mut clauses = Vec::new();
-    add_clause(&mut clauses, "the new password ends", abbreviate(ended));
-    add_clause(&mut clauses, "these keep working", abbreviate(kept));
-    clauses
+    let ended = abbreviate(ended.into_iter().map(Item::from).collect());
+    let ended = list(SideEffect, "the new password ends", ended);
+    let kept = list(Remains, "these keep working", abbreviate(kept));
+    ended.into_iter().chain(kept).collect()
 }
 
 /// Lists the tokens, ping URLs, destinations and ACL entries that the account `name` has created.
@@ -316,7 +316,7 @@ fn added_by(
     change: &Comparison<'_>,
     name: &str,
     token: Option<&str>,
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<Item>, Error> {
     let cache = change.before.cache();
     let author = cache.account(name).map(acl::stored_owner);
     let is_listed = |by: &Principal, with: Option<&str>, owner: Option<&str>| match token {
@@ -331,11 +331,10 @@ fn added_by(
     for (id, it) in cache.tokens().filter(|(_, it)| it.is_active(change.now)) {
         let by = it.issued_by.without_credential();
         if is_listed(&by, it.issued_by.token(), Some(&it.account)) {
-            tokens.push(format!(
-                "the {} of {account} (to replace it: hubbub token create {account}, then hubbub token \
-                 delete {id})",
-                it.describe(id),
-                account = it.account
+            let account = &it.account;
+            tokens.push(Item::new(
+                format!("the {} of {account}", it.describe(id)),
+                format!("hubbub token create {account} && hubbub token delete {id}"),
             ));
         }
     }
@@ -353,8 +352,8 @@ fn added_by(
         }
     }
     let entries = acl::authored_by(sql, name, token)?;
-    let entries = entries.iter().map(|it| describe_entry(it)).collect();
-    Ok([tokens, urls, targets, entries].map(abbreviate).concat())
+    let entries = entries.iter().map(|entry| describe_entry(entry).into()).collect();
+    Ok([tokens, urls, targets, entries].into_iter().flat_map(abbreviate).collect())
 }
 
 /// Describes an entry of [`acl::authored_by`].
@@ -368,27 +367,31 @@ fn describe_entry(object: &str) -> String {
     }
 }
 
-fn describe_monitor(monitor: &monitors::db::MonitorOwner) -> String {
+fn describe_monitor(monitor: &monitors::db::MonitorOwner) -> Item {
     let channel = &monitor.channel;
-    if monitor.has_ping_url {
-        format!("the ping URL of {channel} (to replace it: hubbub monitor regenerate {channel})")
+    let (name, action) = if monitor.has_ping_url {
+        ("ping URL", "regenerate")
     } else {
-        format!("the monitor of {channel} (hubbub monitor delete '{channel}')")
-    }
+        ("monitor", "delete")
+    };
+    Item::new(
+        format!("the {name} of {channel}"),
+        format!("hubbub monitor {action} {}", shell_word(channel)),
+    )
 }
 
-fn describe_destination(destination: &Destination) -> String {
+fn describe_destination(destination: &Destination) -> Item {
     let id = destination.id;
     let name = destination.describe();
     match (destination.person(), destination.source()) {
-        (Some(person), _) => format!("the {name} of {person} (hubbub contact delete {id})"),
-        (_, Some(_)) => format!("the {name} (hubbub route delete {id})"),
-        _ => format!("the {name} in an escalation policy"),
+        (Some(person), _) => Item::new(format!("the {name} of {person}"), format!("hubbub contact delete {id}")),
+        (_, Some(_)) => Item::new(format!("the {name}"), format!("hubbub route delete {id}")),
+        _ => format!("the {name} in an escalation policy").into(),
     }
 }
 
 /// Returns the policies and rotations that name an account, such as `the rotation ops`.
-fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
+fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<Item> {
     let recipient = Recipient::Person(account.clone());
     let policies = table
         .policies
@@ -400,21 +403,56 @@ fn named_in(table: &DeliveryTable, account: &AccountId) -> Vec<String> {
         .filter(|rotation| rotation.schedule().0.people.contains(account));
     (policies.map(|policy| format!("the policy {}", policy.name)))
         .chain(rotations.map(|rotation| format!("the rotation {}", rotation.name)))
+        .map(Item::from)
         .collect()
 }
 
-/// Appends `introduction` followed by a line for each of the `entries`, unless there are none.
-fn add_clause(clauses: &mut Vec<String>, introduction: &str, entries: Vec<String>) {
-    if !entries.is_empty() {
-        clauses.push(format!("{introduction}:\n- {}", entries.join("\n- ")));
+/// An entry of a list in a warning.
+struct Item {
+    description: String,
+    /// The command that replaces or deletes it.
+    remedy: Option<String>,
+}
+
+impl Item {
+    fn new(description: String, remedy: String) -> Item {
+        Item {
+            description,
+            remedy: Some(remedy),
+        }
     }
 }
 
+impl From<String> for Item {
+    fn from(description: String) -> Item {
+        Item {
+            description,
+            remedy: None,
+        }
+    }
+}
+
+/// Returns a warning with `introduction` and a line for each of the `items`, unless there are none.
+fn list(code: WarningCode, introduction: &str, items: Vec<Item>) -> Option<Warning> {
+    if items.is_empty() {
+        return None;
+    }
+    let mut message = format!("{introduction}:");
+    let mut remedies = String::new();
+    for Item { description, remedy } in items {
+        message += &format!("\n- {description}");
+        remedies.extend(remedy.map(|command| format!("\n  {command}")));
+    }
+    let mut warning = code.saying(message);
+    warning.hint = (!remedies.is_empty()).then(|| format!("to replace or delete them:{remedies}"));
+    Some(warning)
+}
+
 /// Replaces the entries beyond [`MAX_LISTED`] with their number.
-pub(super) fn abbreviate(mut entries: Vec<String>) -> Vec<String> {
+pub(super) fn abbreviate<T: From<String>>(mut entries: Vec<T>) -> Vec<T> {
     if entries.len() > MAX_LISTED {
         let omitted = entries.split_off(MAX_LISTED).len();
-        entries.push(format!("and {omitted} more"));
+        entries.push(format!("and {omitted} more").into());
     }
     entries
 }

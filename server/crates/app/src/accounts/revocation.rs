@@ -12,7 +12,7 @@ use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::{
     DeliveryService, DeliveryTable, Destination, Notice, RemovalNotice, Wakeups, respond_permission,
 };
-use crate::paging::oncall::commands::reduction_warning;
+use crate::paging::oncall::commands::reduction_warnings;
 use crate::paging::oncall::forecast::{Forecast, Observations};
 use crate::paging::oncall::{self, calendar, hand_over};
 use crate::paging::silences::db::Silence;
@@ -20,6 +20,7 @@ use crate::paging::{alerts, silences};
 use hubbub_auth::records::{AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::Principal;
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
@@ -38,8 +39,8 @@ pub(super) struct Consequences {
     /// The audit log entries, as object and change, for the affected devices, overrides, silences,
     /// alerts and policies.
     pub audit_entries: Vec<(String, String)>,
-    /// The warning for the author of the change. Non-admins learn only about their own account.
-    pub warning: Option<String>,
+    /// The warnings for the author of the change. Non-admins learn only about their own account.
+    pub warnings: Vec<Warning>,
     /// Whether somebody now follows another channel, which may notify their contact methods.
     pub adds_followers: bool,
     /// The silences to announce as lifted.
@@ -104,23 +105,24 @@ pub(super) fn write(
     let mut warnings = report.warnings;
     if changes.affects_acl() || changes.revokes_token() {
         let resumed = comparison.resume_paging(sql, &mut consequences)?;
-        warnings.extend(abbreviate(resumed));
+        let resumed = abbreviate(resumed).into_iter();
+        warnings.extend(resumed.map(|text| WarningCode::SideEffect.saying(text)));
     }
-    consequences.warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
+    consequences.warnings = warnings;
     Ok((version, consequences))
 }
 
-/// Returns the warning that `write` would produce for `changes`, without the lifted silences and
+/// Returns the warnings that `write` would produce for `changes`, without the lifted silences and
 /// reopened alerts. Writes nothing.
 pub(super) fn preview(
     sql: &mut dyn Sql,
     delivery: &DeliveryService,
     changes: &AclChanges,
     caller: &Caller,
-) -> Result<Option<String>, Error> {
+) -> Result<Vec<Warning>, Error> {
     let comparison = Comparison::new(sql, delivery, changes, caller)?;
     let (_, Report { warnings, .. }) = comparison.assess(sql, &mut Consequences::default())?;
-    Ok((!warnings.is_empty()).then(|| warnings.join("\n")))
+    Ok(warnings)
 }
 
 /// The state before and after a change to access control.
@@ -189,7 +191,8 @@ impl<'a> Comparison<'a> {
                         let _ = new.cancel_override(it.id);
                     }
                     let change = format!("loses override {} of {}", it.id, it.person.name);
-                    report.warnings.push(format!("rotation {key} {change}"));
+                    let warning = WarningCode::SideEffect.saying(format!("rotation {key} {change}"));
+ report.warnings.push(warning);
                     audit_entries.push((format!("rotation/{key}"), change));
                 }
             }
@@ -205,8 +208,8 @@ impl<'a> Comparison<'a> {
                 .extend(gaps.map(|gap| (format!("policy/{}", gap.policy), gap.to_string())));
 
             let login = Arc::new(self.before.login(self.author.clone()));
-            let warning = reduction_warning(self.before, Some(login), self.zone, &before, &after);
-            report.warnings.splice(..0, warning);
+            let warnings = reduction_warnings(self.before, Some(login), self.zone, &before, &after);
+            report.warnings.splice(..0, warnings);
         }
         Ok((table, report))
     }

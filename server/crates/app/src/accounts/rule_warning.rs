@@ -3,6 +3,8 @@
 use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, EVERYONE, Role};
 use hubbub_broker::{ChannelManager, Login};
+use hubbub_shared::encoding::text::shell_word;
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::access::{Access, Permission, Subject, SubjectKind, is_push_topic};
 use std::ops::Bound;
 
@@ -18,7 +20,7 @@ pub(super) fn check(
     grantee: &str,
     subject: &Subject,
     level: Access,
-) -> Option<String> {
+) -> Option<Warning> {
     let is_everyone = grantee.eq_ignore_ascii_case(EVERYONE);
     let cache = access.cache();
     let is_admin = cache
@@ -26,34 +28,34 @@ pub(super) fn check(
         .is_some_and(|account| account.role == Role::Admin);
 
     match level {
-        Access::None if is_admin => Some(format!(
+        Access::None if is_admin => Some(WarningCode::NoEffect.saying(format!(
             "{grantee} is an admin, and rules do not restrict admins; change the role first"
-        )),
+        ))),
         Access::None if is_everyone => overridden_denial(access, caller, subject),
         Access::None => None,
         _ => {
             let private = cache.private_channel(&subject.pattern)?;
             let is_outsider = !is_admin && !private.has_member(grantee);
             (subject.kind == SubjectKind::Channel && is_outsider).then(|| {
-                format!(
-                    "{subject} is private, so only its members can use it; add one with: private \
-                     add {subject} NAME"
-                )
+                let message = format!("{subject} is private, so only its members can use it");
+                let channel = shell_word(&subject.pattern);
+                let hint = format!("add one with: hubbub private add {channel} NAME");
+                WarningCode::NoEffect.saying(message).with_hint(hint)
             })
         }
     }
 }
 
 /// Names the existing channels that the first rule for `up*` turns into UnifiedPush topics.
-pub(super) fn captured_channels(channels: &ChannelManager) -> Option<String> {
+pub(super) fn captured_channels(channels: &ChannelManager) -> Option<Warning> {
     let channels = channels.list_from(Bound::Included("up"), MAX_CHECKED_CHANNELS);
     let names = channels.iter().map(|channel| &*channel.name);
     let names = Vec::from_iter(names.filter(|name| is_push_topic(name)).take(MAX_NAMES));
     (!names.is_empty()).then(|| {
-        format!(
+        WarningCode::SideEffect.saying(format!(
             "these channels now count as UnifiedPush topics, which wildcards skip: {}",
             names.join(", ")
-        )
+        ))
     })
 }
 
@@ -62,7 +64,7 @@ fn overridden_denial(
     access: &AccessControl,
     caller: Option<&Login>,
     subject: &Subject,
-) -> Option<String> {
+) -> Option<Warning> {
     let cache = access.cache();
     // An admin expects to keep access. If the operator sets the rule and there is only one admin,
     // they are presumably the same person.
@@ -91,15 +93,18 @@ fn overridden_denial(
     if accounts.len() > MAX_NAMES {
         names.push(format!("and {} more", accounts.len() - MAX_NAMES));
     }
-    let mut warning = format!(
+    let message = format!(
         "{} can still {permission} {subject}, because roles and an account's own rules take \
          precedence over the rules for everyone",
         names.join(", ")
     );
-    if subject.kind == SubjectKind::Channel && !subject.pattern.contains(['*', '>']) {
-        warning += &format!("; to choose who can, use: private create {subject} NAME…");
+    let is_channel = subject.kind == SubjectKind::Channel && !subject.pattern.contains(['*', '>']);
+    let subject = subject.to_string();
+    let subject = shell_word(&subject);
+    let hint = if is_channel {
+        format!("to choose who can, use: hubbub private create {subject} NAME…")
     } else {
-        warning += &format!("; restrict an account with: deny NAME {subject}");
-    }
-    Some(warning)
+        format!("restrict an account with: hubbub deny NAME {subject}")
+    };
+    Some(WarningCode::Exposed.saying(message).with_hint(hint))
 }

@@ -12,6 +12,7 @@ use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
 use hubbub_broker::Client;
 use hubbub_net::logging::audit::{self, Actor};
+use hubbub_shared::protocol::feedback::{Feedback, Warning};
 use hubbub_shared::names::{ClientName, fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_SSO_TOKEN_TTL;
@@ -117,7 +118,7 @@ async fn log_in(
         let commit = call.change_acl_as(actor, move |call, _, changes| {
             person.plan_departure(&call.server, changes)
         });
-        log_warning(commit.await?);
+        log_warnings(commit.await?);
         return Err(refusal);
     }
 
@@ -146,7 +147,7 @@ async fn log_in(
         };
         add_token(cache, &token_id, token, changes)
     });
-    log_warning(with_token_quota(server, limited_namespace, commit).await?);
+    log_warnings(with_token_quota(server, limited_namespace, commit).await?);
 
     let token = server.access.cache().token(&id).cloned();
     let revoked = || ProtocolError::new(Code::NotAllowed, "your token was revoked");
@@ -158,13 +159,13 @@ async fn log_in(
         label: token.label,
         restrictions: None,
         expires_at: Some(format_time(expires_at)),
-        warning: None,
+        feedback: Feedback::default(),
     }))
 }
 
-/// Logs the warning of a commit, because the reply does not go to an admin.
-fn log_warning(warning: Option<String>) {
-    if let Some(warning) = warning {
+/// Logs the warnings of a commit, because the reply does not go to an admin.
+fn log_warnings(warnings: Vec<Warning>) {
+    for warning in warnings {
         log::warn!("single sign-on has changed an account: {warning}");
     }
 }

@@ -7,6 +7,7 @@ use crate::context::{OwnedCall, Result};
 use crate::history::reader;
 use crate::interop::translate::TOPICS;
 use hubbub_broker::ReadStart;
+use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::names::{Pattern, is_topic};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::reply::{LookupReply, Reply};
@@ -36,10 +37,10 @@ pub(crate) async fn lookup(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let is_ambiguous = !translated.has_wildcards() && exists(&call, &translated).await;
     let warning = is_ambiguous.then(|| {
-        format!(
+        WarningCode::Ambiguous.saying(format!(
             "using the channel named {literal}, although the MQTT topic's channel {translated} \
              exists too; write {translated} or #{literal} to choose"
-        )
+        ))
     });
     Ok(reply(&literal, warning))
 }
@@ -60,9 +61,9 @@ fn may_use(call: &OwnedCall, pattern: &Pattern) -> bool {
     call.may(Permission::Read, pattern.as_str()) || call.may(Permission::Write, pattern.as_str())
 }
 
-fn reply(channel: &Pattern, warning: Option<String>) -> Reply {
+fn reply(channel: &Pattern, warning: Option<Warning>) -> Reply {
     Reply::Lookup(LookupReply {
         channel: channel.to_string(),
-        warning,
+        feedback: Feedback::default().with(warning),
     })
 }

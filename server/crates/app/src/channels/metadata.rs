@@ -19,6 +19,7 @@ use crate::paging::{alerts, monitors};
 use futures::TryFutureExt;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant, exceeded, memory};
 use hubbub_broker::{Now, retention};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
@@ -89,6 +90,7 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
     let is_in_memory = server.broker.channels.find(&name).is_some();
     let is_admin = call.is_admin();
     let requested = retention.flatten();
+    let sets_topic = update.topic.is_some();
     let is_change = requested != server.broker.channels.retention(&name);
     let commit = server.update_channel(Some(caller), &name, update, Now::read())?;
     let previous = commit.await?;
@@ -97,14 +99,30 @@ pub(crate) async fn create(call: Arc<OwnedCall>) -> Result<Reply> {
         && call.tenant().is_limited()
         && (is_change || previous.metadata.disk_share.is_some());
     let warning = match non_admin_owner(&previous.metadata) {
-        Some(owner) if is_admin => Some(format!("you have taken it over from {owner}")),
-        _ => is_limited.then(|| DISK_LIMIT_WARNING.to_owned()),
+        Some(owner) if is_admin => {
+            let message = format!("you have taken {name} over from {owner}");
+            Some(WarningCode::SideEffect.saying(message))
+        }
+        _ => is_limited.then(|| WarningCode::MayBeLost.saying(DISK_LIMIT_WARNING)),
     };
+    let existed = previous.is_used() || is_in_memory;
+    let mut summary = if existed {
+        format!("{name} already exists")
+    } else {
+        format!("created {name}")
+    };
+    if existed && sets_topic {
+        summary += "; its topic was set";
+    }
+    match call.command().text("keep")?.as_deref() {
+        None => {}
+        Some("none" | "default") => summary += "; it has no retention setting of its own",
+        Some(keep) => summary += &format!("; it is durable, with the retention {keep}"),
+    }
     Ok(Reply::Create(CreateReply {
-        channel: name,
-        existed: previous.is_used() || is_in_memory,
+        existed,
         preview: None,
-        warning,
+        feedback: Feedback::new(summary).with(warning),
     }))
 }
 
@@ -219,7 +237,7 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let cascaded = cascade(&call, &name, AmendedContent::Channel).await;
     server.chat.conversations.announce_deletion(&name).await;
     cascaded?;
-    let warning = losses.map(|losses| format!("this also deleted {losses}"));
+    let warning = losses.map(|losses| WarningCode::SideEffect.saying(format!("this also deleted {losses}")));
     done(format!("deleted {name}"), warning)
 }
 

@@ -8,6 +8,7 @@ use crate::accounts::ownership::already_owned;
 use crate::context::lists::truncate_rows;
 use crate::context::{OwnedCall, Result, Server};
 use hubbub_broker::retention;
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::Retention;
 use hubbub_shared::names::is_system_channel;
 use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
@@ -132,7 +133,6 @@ pub(super) async fn preview(
     let is_used = stored.is_used() || server.broker.channels.find(name).is_some();
     let old_topic = metadata.topic.clone().map(|topic| topic.text);
     Ok(CreateReply {
-        channel: name.clone(),
         existed: is_used,
         preview: Some(ChannelPreview {
             topic: update.topic.or(old_topic).unwrap_or_default(),
@@ -141,6 +141,6 @@ pub(super) async fn preview(
             keeps_retention: new == old,
             shortens_retention: is_used && is_shorter,
         }),
-        warning: None,
+        feedback: Feedback::default(),
     })
 }

@@ -590,7 +590,7 @@ pub enum Outcome {
 /// The result of an operation.
 pub type Result<T> = std::result::Result<T, ProtocolError>;
 
-/// Returns a reply without data. Clients of the text protocol receive `text`.
+/// Returns a reply that has only a summary.
 pub fn text_reply(text: impl Into<String>) -> Reply {
     Reply::Done(Done::new(text.into()))
 }

@@ -4,22 +4,19 @@ use super::time::{Filter, Zone, check_plausible};
 use crate::context::{OwnedCall, Result, parse_time};
 use hubbub_auth::records::Account;
 use hubbub_broker::AccountId;
+use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::datetime::Tense;
 use hubbub_shared::encoding::text::delivery::format_seconds;
-use hubbub_shared::message::notification::parse_priority;
 use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
 use hubbub_shared::zone::ClientZone;
-use hubbub_shared::protocol::spec::Seconds;
+use hubbub_shared::protocol::spec::{Priority, Seconds};
 use hubbub_shared::{Timestamp, duration};
 use std::ops::RangeInclusive;
 use std::time::Duration;
-
-/// The value that removes an option.
-pub(super) const OFF: &str = "off";
 
 /// Parses an optional duration of at least `min` and at most a year, into whole seconds.
 pub(super) fn seconds(command: &Command<'_>, name: &str, min: Duration) -> Result<Option<u64>> {
@@ -95,21 +92,23 @@ pub(super) fn end(
     Ok(Some(zone.add(start, &length, seconds)))
 }
 
-/// Applies the arguments `priority`, `hours` and `tz` to `old`. Without `tz`, old hours keep their
-/// zone, and new ones get `zone`. This may read files.
-pub(super) fn filter(command: &Command<'_>, old: &Filter, zone: &ClientZone) -> Result<Filter> {
-    let mut new = old.conditions();
-    new.hours = command.text("hours")?.map(String::from).or(new.hours);
-    new.tz = command.text("tz")?.map(String::from).or(new.tz);
-    if new.hours.as_deref() == Some(OFF) {
-        new.hours = None;
-        new.tz = None;
+/// Returns the filter for the options of a spec that `command` has patched. Hours without a zone
+/// get `zone`. This may read files.
+pub(super) fn filter(
+    command: &Command<'_>,
+    priority: Option<Priority>,
+    hours: Option<String>,
+    mut tz: Option<String>,
+    zone: &ClientZone,
+) -> Result<Filter> {
+    match (&hours, &tz) {
+        (Some(_), None) => tz = Some(Zone::for_hours(zone)?.into()),
+        // The zone goes with its hours.
+        (None, _) if command.has("hours") => tz = None,
+        _ => {}
     }
-    if new.hours.is_some() && new.tz.is_none() {
-        new.tz = Some(Zone::for_hours(zone)?.into());
-    }
-    new.priority = priority(command)?.or(new.priority);
-    Filter::try_from(new)
+    let priority = priority.map(|Priority(level)| level);
+    Filter::try_from(Conditions { priority, hours, tz })
 }
 
 /// Parses the `dry_run` argument. Fails with `bad-argument` if it is set, unless the action
@@ -176,19 +175,9 @@ pub(super) fn no_such_account(name: &str) -> ProtocolError {
 
 /// Parses the optional `priority` argument.
 pub(super) fn priority(command: &Command<'_>) -> Result<Option<u8>> {
-    let text = match command.number("priority") {
-        Ok(number) => number.map(|number| number.to_string().into()),
-        Err(_) => command.text("priority")?,
-    };
-    let parse = |text: &str| {
-        parse_priority(text).ok_or_else(|| {
-            ProtocolError::bad_argument(format!(
-                "priority must be 1 to 5, or one of min, low, default, high and max, not {}",
-                quote(text)
-            ))
-        })
-    };
-    text.as_deref().map(parse).transpose()
+    let invalid = |expected| ProtocolError::bad_argument(format!("priority {expected}"));
+    let priority = command.word("priority")?.map(|text| text.parse().map_err(invalid));
+    Ok(priority.transpose()?.map(|Priority(level)| level))
 }
 
 /// Parses the `channel` argument, which must name one ordinary channel.

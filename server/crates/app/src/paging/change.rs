@@ -9,15 +9,18 @@ use super::delivery::{
     DeliveryTable, Destination, RemovalNotice, SecurityNotice, SigningKeys, Wakeups,
 };
 use super::oncall::commands::policy_warnings::policy_warnings;
-use super::oncall::commands::reduction_warning;
+use super::oncall::commands::reduction_warnings;
 use super::oncall::forecast::{Forecast, Observations};
 use super::oncall::policy::{Policy, Recipient};
 use super::oncall::rotation::Rotation;
 use super::oncall::{self, hand_over};
-use super::{alerts, arguments, lists};
+use super::{alerts, arguments};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_net::rt;
 use hubbub_notify::{Target, new_signing_secret};
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::spec::Spec;
+use hubbub_shared::protocol::feedback::{Feedback, Warning};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -56,12 +59,12 @@ pub(super) struct Changed<T> {
     pub observations: Observations,
     pub now: Timestamp,
     /// How the change reduces coverage.
-    pub warning: Option<String>,
+    pub warnings: Vec<Warning>,
 }
 
 impl Changed<Done> {
     pub(super) fn into_reply(self) -> Reply {
-        Reply::Done(self.value.with_warning(self.warning))
+        Reply::Done(self.value.with(self.warnings))
     }
 }
 
@@ -124,12 +127,11 @@ pub(super) async fn change<T: Send + 'static>(
         let before = Forecast::new(&old_table, access, &observations, now);
         let forecast = Forecast::new(&table, access, &observations, now);
         let login = call.caller.login.clone();
-        let reduction = reduction_warning(access, login, &call.caller.zone, &before, &forecast);
-        let mut warnings = Vec::from_iter(reduction);
-        warnings.extend(policy_warnings(&old_table, &table, &forecast, now));
+        let mut warnings = reduction_warnings(access, login, &call.caller.zone, &before, &forecast);
+        warnings.extend(policy_warnings(&old_table, &table, &forecast, &call.caller.zone, now));
         Changed {
             value,
-            warning: lists::warning(&warnings),
+            warnings,
             table,
             forecast,
             observations,
@@ -341,4 +343,20 @@ pub(super) fn describe_changes<const N: usize>(
     changed
         .map(|((name, old), (_, new))| format!("changed {name} from {old} to {new}"))
         .collect()
+}
+
+/// Returns the feedback whose summary joins `changes`, such as `changed repeat from 5m to 10m`.
+pub(super) fn summarize_changes(changes: &[String], is_dry_run: bool) -> Feedback {
+    Feedback::new(match changes {
+        [] => "nothing changed".to_owned(),
+        _ if is_dry_run => format!("preview, not saved: {}", changes.join("; ")),
+        _ => changes.join("; "),
+    })
+}
+
+/// Says which options of a spec a command has changed, and which it has kept.
+pub(super) fn describe_update<S: Spec>(old: &S, new: &S, command: &Command<'_>) -> Vec<String> {
+    let mut clauses = new.changes_from(old);
+    clauses.extend(new.kept_from(old, command));
+    clauses
 }

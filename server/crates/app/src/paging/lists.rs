@@ -31,11 +31,6 @@ pub(super) fn owner_name(principal: &Principal) -> Option<String> {
     Some(principal.account()?.name.to_string())
 }
 
-/// Joins the sentences of a reply's warning. Returns `None` if there are none.
-pub(super) fn warning(sentences: &[String]) -> Option<String> {
-    (!sentences.is_empty()).then(|| sentences.join("; "))
-}
-
 /// Returns the reply to the deletion of something that does not exist. Deletions are idempotent, so
 /// this is a success that carries the message of `missing`.
 pub(super) fn nothing_deleted(missing: ProtocolError) -> Done {

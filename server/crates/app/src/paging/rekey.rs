@@ -12,6 +12,7 @@ use crate::context::{OwnedCall, Result, SqlResult};
 
 use hubbub_auth::random_secret;
 use hubbub_cluster::discovery::db::peers;
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::security::RekeyReply;
@@ -33,7 +34,7 @@ pub(crate) async fn rekey(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let changed = change(&call, is_dry_run, replace_keys).await?;
     let mut reply = changed.value;
-    reply.warning = changed.warning;
+    reply.feedback.warn(changed.warnings);
     if invitations > 0 {
         let links = pluralize(invitations, "invitation link");
         reply.effects.push(format!("The hub revokes {links}."));
@@ -97,12 +98,17 @@ fn replace_keys(draft: &mut Draft<'_>) -> SqlResult<RekeyReply> {
         }
     }
     draft.audit("keys".to_owned(), "replaced".to_owned());
+    let summary = if draft.is_dry_run {
+        "preview, not saved: if you replace the hub's keys"
+    } else {
+        "replaced the hub's keys"
+    };
     Ok(RekeyReply {
         replaced: !draft.is_dry_run,
         effects,
         replace_by_hand,
         truncated: false,
-        warning: None,
+        feedback: Feedback::new(summary),
     })
 }
 

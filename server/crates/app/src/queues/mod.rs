@@ -8,6 +8,8 @@ pub mod job;
 pub(crate) mod tasks;
 
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
+use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_broker::groups::{
     Disposition, GroupDefinition, GroupId, GroupKey, OnCommit, unknown_delivery,
 };
@@ -261,7 +263,9 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         let retry =
             backfill::retry_dead_letters(store, group, &server.access.private, call.tenant().id);
         let retried = retry.await? as u64;
-        return Ok(Reply::Retry(RetryReply { retried }));
+        let count = pluralize(retried, "dead letter");
+        let feedback = Feedback::new(format!("retried {count} of the group {name} of {pattern}"));
+        return Ok(Reply::Retry(RetryReply { retried, feedback }));
     }
 
     // All anonymous clients share one identity, so none of them counts as the owner.

@@ -1,6 +1,6 @@
 //! Checks programs, channels, access rules and tokens.
 
-use super::{Checked, Checker, Generated, Result};
+use super::{Checked, Checker, Generated, Result, warnings};
 use crate::commands::config::canonical;
 use crate::commands::config::entry::{Entry, Kind};
 use crate::commands::config::file::Mistake;
@@ -106,7 +106,7 @@ impl Checker<'_> {
         // A new program does not exist yet, so its rule is checked as one for everyone.
         if who == EVERYONE || self.hub.accounts.iter().any(|it| it.name == who) {
             let reply: Done = self.dry_run(entry, &call).await?;
-            checked.notes.extend(reply.warning);
+            checked.notes.extend(warnings(&reply.feedback));
         } else {
             self.dry_run::<Done>(entry, &call.with("who", EVERYONE))
                 .await?;

@@ -11,6 +11,7 @@ use super::entry::{Entry, Kind};
 use super::file::Mistake;
 use super::hub::{Call, Snapshot};
 use super::variables::Variables;
+use hubbub_client::feedback::{Feedback, Warning};
 use hubbub_client::{Client, Code, Error};
 use hubbub_shared::Op;
 use hubbub_shared::names::{closest_match, quote};
@@ -185,4 +186,9 @@ impl<'a> Checker<'a> {
 fn is_hubs_fault(error: &ProtocolError) -> bool {
     use Code::{Internal, RateLimited, Storage, Timeout};
     matches!(error.code, Internal | RateLimited | Storage | Timeout)
+}
+
+/// Returns the warnings of a reply as notes of the plan.
+pub(super) fn warnings(feedback: &Feedback) -> impl Iterator<Item = String> {
+    feedback.warnings().iter().map(Warning::to_string)
 }

@@ -1,12 +1,14 @@
 //! Checks rotations, policies, silences and routes.
 
 use super::secrets::{ambiguous, fits, missing};
-use super::{Checked, Checker, Result};
+use super::{Checked, Checker, Result, warnings};
+use crate::commands::alerting::oncall::local_time;
 use crate::commands::config::canonical;
 use crate::commands::config::entry::{Entry, Kind, Secret};
 use crate::commands::config::file::{Mistake, suggest};
 use crate::commands::config::hub::Call;
 use crate::commands::config::variables::Unset;
+use hubbub_shared::protocol::spec::split_step;
 use hubbub_client::delivery::{RouteReply, SilencesReply};
 use hubbub_client::oncall::{PolicyReply, RotationReply};
 use hubbub_shared::Op;
@@ -31,14 +33,14 @@ impl<'a> Checker<'a> {
         checked.is_needed = !reply.changes.is_empty();
 
         let shifts = rotation.shifts.iter().take(3);
-        let shifts = Vec::from_iter(shifts.map(|it| format!("{} until {}", it.person, it.end)));
+        let shifts = Vec::from_iter(shifts.map(|shift| format!("{} until {}", shift.person, local_time(&shift.end))));
         let notes = &mut checked.notes;
         notes.push(format!("on call: {}", shifts.join(", ")));
         let old = self.existing(&checked.entry);
         let changes_people =
             old.is_some_and(|it| it.list("people") != checked.entry.list("people"));
         if changes_people {
-            notes.extend(reply.warning);
+            notes.extend(warnings(&reply.feedback));
         }
         if !entry.has("start") {
             notes.push(format!(
@@ -192,13 +194,14 @@ impl<'a> Checker<'a> {
     pub(super) async fn silence(&self, entry: &Entry) -> Result<Checked> {
         let call = Call::for_entry(Op::Silence, entry).with("replace", true);
         let reply: SilencesReply = self.dry_run(entry, &call).await?;
-        let silence = reply.silences.first().map(canonical::silence);
+        let silence = reply.silences.first().and_then(canonical::silence);
         let silence = silence.unwrap_or_else(|| entry.clone());
         Ok(Checked::new(silence, vec![call]))
     }
 
     pub(super) async fn route(&mut self, entry: &Entry) -> Result<Checked> {
-        let call = Call::for_entry(Op::Route, entry).with("action", "add");
+        let call = Call::for_entry(Op::Route, entry);
+ let call = call.with("action", "add").with("replace", true);
         let call = match self.variables.expand_url(entry.list("target")[0]) {
             Ok(target) => call.with("target", target),
             Err(unset) => {
@@ -211,7 +214,7 @@ impl<'a> Checker<'a> {
         let mut checked = Checked::new(canonical::route(&reply.route), vec![call]);
         if reply.created {
             checked.entry.id = format!("{} {:?}", reply.route.source, checked.entry.list("target"));
-            checked.notes.extend(reply.warning);
+            checked.notes.extend(warnings(&reply.feedback));
             if reply.route.kind == "webhook" {
                 let note = "it gets a new signing secret, on a terminal or with --secrets";
                 checked.notes.push(note.to_owned());
@@ -235,15 +238,6 @@ impl<'a> Checker<'a> {
         let route = canonical::route(&reply.route);
         self.choose(entry, "target", unset, &route, candidates)
     }
-}
-
-/// Splits a step such as `10m=admins,person:ann` into its delay, with the `=`, and its recipients.
-fn split_step(step: &str) -> (&str, impl Iterator<Item = &str>) {
-    let (delay, recipients) = match step.split_once('=') {
-        Some((delay, _)) if !delay.contains(':') => step.split_at(delay.len() + 1),
-        _ => ("", step),
-    };
-    (delay, recipients.split(',').map(str::trim))
 }
 
 fn with_target_of(call: Call, route: &Secret) -> Call {

@@ -12,6 +12,7 @@ use crate::schedules;
 use hubbub_auth::records::{AclChanges, EVERYONE, Invitation, PrivateChannel, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::{Now, SubscriberSet};
+use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::names::{fold_case, is_inbox, is_system_channel, overlap, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind, is_push_topic};
 use hubbub_shared::protocol::conversation::ConversationChange;
@@ -97,7 +98,7 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
     };
     let planned = request.clone();
     let commit = call.change_acl(move |_, _, changes| plan(&planned, changes));
-    let warning = commit.await?;
+    let warnings = commit.await?;
     let channel = request.channel.clone();
     let change = match action {
         Some("remove") => ConversationChange::Removed { channel },
@@ -107,7 +108,7 @@ pub(crate) async fn private(call: Arc<OwnedCall>) -> Result<Reply> {
         call.announce_conversation(name, &change);
     }
     Ok(Reply::Members(
-        list_members(&call, request.channel, warning).await?,
+        describe_change(&call, request.channel, warnings).await?,
     ))
 }
 
@@ -130,7 +131,7 @@ pub(crate) async fn members(call: Arc<OwnedCall>) -> Result<Reply> {
         may_set_retention: may_write
             && other_owner.is_none()
             && (privileges.is_trusted || is_owner),
-        ..list_members(&call, channel, None).await?
+        ..list_members(&call, channel).await?
     }))
 }
 
@@ -201,7 +202,8 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
     let planned = request.clone();
     let others = stored.other_followers.clone();
     let commit = call.change_acl(move |_, _, changes| planned.create(may_claim, &others, changes));
-    let warning = commit.await?.or_else(|| request.describe_nonreaders());
+    let mut warnings = commit.await?;
+    warnings.extend(request.describe_nonreaders());
     let made_durable = make_durable.await;
     // Other followers remain only if they are admins, so let each client reload the conversation.
     let change = ConversationChange::Updated {
@@ -214,7 +216,7 @@ async fn create(call: &Arc<OwnedCall>, mut request: PrivacyChange) -> Result<Rep
         let message = format!("{channel} is now private, but could not be made durable: {message}");
         return Err(ProtocolError::new(code, message));
     }
-    let reply = list_members(call, request.channel, warning).await;
+    let reply = describe_change(call, request.channel, warnings).await;
     reply.map(Reply::Members)
 }
 
@@ -295,13 +297,14 @@ impl PrivacyChange {
     }
 
     /// Returns a warning if the rules keep some of the requested members from reading the channel.
-    fn describe_nonreaders(&self) -> Option<String> {
+    fn describe_nonreaders(&self) -> Option<Warning> {
         let access = &self.call.server.access;
         let cache = access.cache();
         let accounts = self.names.iter().filter_map(|name| cache.account(name));
         let nonreaders = accounts.filter(|it| !access.rules_allow_reading(it, &self.channel));
         let names = Vec::from_iter(nonreaders.map(|it| &*it.name)).join(", ");
-        (!names.is_empty()).then(|| format!("the rules do not let {names} read {}", self.channel))
+        let message = format!("the rules do not let {names} read {}", self.channel);
+        (!names.is_empty()).then(|| WarningCode::NoEffect.saying(message))
     }
 
     fn add(&self, changes: &mut AclChanges) -> Result<()> {
@@ -513,12 +516,27 @@ impl PrivacyChange {
     }
 }
 
+/// Returns the reply to a change of a channel's members.
+async fn describe_change(
+    call: &Arc<OwnedCall>,
+    channel: String,
+    warnings: Vec<Warning>,
+) -> Result<MembersReply> {
+    let mut reply = list_members(call, channel).await?;
+    let status = match (reply.private, reply.members.as_slice()) {
+        (false, _) => "public".to_owned(),
+        (true, []) => "private, without members".to_owned(),
+        (true, members) => format!("private: @{}", members.join(" @")),
+    };
+    reply.feedback = Feedback::new(format!("#{} is {status}", reply.channel)).with(warnings);
+    Ok(reply)
+}
+
 /// Lists the members of a private channel, or the followers of a public one, that the caller may
 /// look up.
 async fn list_members(
     call: &Arc<OwnedCall>,
     channel: String,
-    warning: Option<String>,
 ) -> Result<MembersReply> {
     let access = &call.server.access;
     let stored = access.cache().private_channel(&channel).cloned();
@@ -544,7 +562,7 @@ async fn list_members(
         private,
         may_write: false,
         may_set_retention: false,
-        warning,
+        feedback: Feedback::default(),
         owner: owner.filter(|key| keys.contains(key)).and_then(spelling),
         members: keys
             .into_iter()

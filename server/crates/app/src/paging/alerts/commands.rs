@@ -3,6 +3,7 @@
 //! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
 //! replies with the alert's new state.
 
+use super::feedback::{self, AlertAction};
 use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
@@ -28,6 +29,7 @@ use hubbub_broker::quota::Tenant;
 use hubbub_broker::{PublishOutcome, TurnContext};
 use hubbub_net::logging::audit::Actor;
 use hubbub_notify::displayed_headers;
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS, quote, strip_hash};
@@ -363,7 +365,7 @@ async fn annotate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         return Err(ProtocolError::bad_argument(message));
     }
     add_note(&call, alert.id, note).await?;
-    reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
+    reply_with(&call, AlertAction::Note, AlertRef::Id(alert.id), 0, |_| true).await
 }
 
 /// Returns the note in an `argument`, if there is one, and charges it to the caller's quota.
@@ -442,7 +444,7 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
     call.commit(published).await?;
     add_note(&call, alert.id, note).await?;
-    reply_with(&call, AlertRef::Id(alert.id), 0, |_| true).await
+    reply_with(&call, AlertAction::Escalate, AlertRef::Id(alert.id), 0, |_| true).await
 }
 
 /// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
@@ -544,12 +546,13 @@ async fn reply_after(
     let has_changed = move |alert: &Alert| {
         message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id)
     };
-    reply_with(call, selector, receivers, has_changed).await
+    reply_with(call, AlertAction::Set(state), selector, receivers, has_changed).await
 }
 
 /// Replies with the current state of an alert, whose message was queued to `receivers` subscribers.
 async fn reply_with(
     call: &Arc<OwnedCall>,
+    action: AlertAction,
     selector: AlertRef,
     receivers: u64,
     has_changed: impl FnOnce(&Alert) -> bool + Send + 'static,
@@ -561,14 +564,17 @@ async fn reply_with(
         let table = call.server.delivery.table();
         let access = &call.server.access;
         let now = clock::timestamp();
-        Ok(Some(AlertReply {
+        let mut reply = AlertReply {
             duplicate: !has_changed(&alert),
             targets: Coverage::new(&table, access)
                 .notified(&alert.channel, alert.priority, now)
                 .len() as u64,
             subscribers: receivers,
             alert: describe_fully(sql, call, &alert)?,
-        }))
+            feedback: Feedback::default(),
+        };
+        reply.feedback = feedback::compose(action, &reply, &call.caller.zone);
+        Ok(Some(reply))
     });
     let deleted = || ProtocolError::bad_argument("the alert was deleted concurrently");
     Ok(Reply::Alert(Box::new(read.await?.ok_or_else(deleted)?)))

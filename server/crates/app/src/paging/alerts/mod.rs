@@ -9,6 +9,7 @@ pub(crate) mod commands;
 pub mod db;
 pub(crate) mod escalation;
 mod group;
+mod feedback;
 pub(crate) mod key;
 pub(crate) mod links;
 mod list;

@@ -12,7 +12,7 @@ use crate::interop::translate::TOPICS;
 use crate::paging::arguments;
 use crate::paging::oncall::coverage::Coverage;
 use hubbub_auth::new_ping_key;
-use hubbub_shared::encoding::text::quoted;
+use hubbub_shared::encoding::text::shell_word;
 use hubbub_shared::names::{Pattern, is_system_channel, is_topic};
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, Permission, is_uuid_key};
 use hubbub_shared::protocol::delivery::MonitorReply;
@@ -134,7 +134,7 @@ pub(super) fn reply(
     feedback.warn(preview.and_then(|preview| preview.warning.clone()));
     if paged.is_empty() {
         let warning = WarningCode::PagesNobody.saying("the monitor's alert would page nobody");
-        feedback.warn([warning.with_hint(format!("see hubbub oncall {}", quoted(channel)))]);
+        feedback.warn([warning.with_hint(format!("see hubbub oncall {}", shell_word(channel)))]);
     }
     // The verdicts of the patterns that cover the channel reveal its readings.
     if !call.may(Permission::Read, &definition.channel) {
@@ -214,8 +214,8 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let keeps_alert = delete.await?;
     call.audit(&object, "deleted");
     announce(&call).await?;
-    let warning = keeps_alert.then(|| "its alert stays until somebody resolves it".to_owned());
-    Ok(Reply::Done(Done::new(summary).with_warning(warning)))
+    let warning = keeps_alert.then(|| WarningCode::Remains.saying("the monitor's alert stays until somebody resolves it"));
+    Ok(Reply::Done(Done::new(summary).with(warning)))
 }
 
 /// Stores what outlives the deleted monitor of a channel: its state for the patterns that cover it,

@@ -8,6 +8,7 @@ use crate::paging::lists;
 use crate::paging::time::{DAY_MS, Zone};
 use hubbub_net::rt;
 use hubbub_notify::first_line;
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::report::{
@@ -51,7 +52,13 @@ pub(crate) async fn report(call: Arc<OwnedCall>) -> Result<Reply> {
     let (period, gap_end) = begin.await?;
     let tallies = count(&call, &period).await?;
 
+    let zone = call.caller.zone.clone();
     let summarize = rt::unblock(move || {
+        let warning = gap_end.map(|end| {
+            let end = zone.readable(end);
+            let message = format!("some alerts and pages before {end} are not counted");
+            WarningCode::Incomplete.saying(message)
+        });
         let tallies = tallies.into_iter();
         let mut policies = tallies.map(|(name, it)| it.finish(name, &period)).collect();
         ReportReply {
@@ -61,6 +68,7 @@ pub(crate) async fn report(call: Arc<OwnedCall>) -> Result<Reply> {
             incomplete_before: gap_end.map(format_time),
             truncated: lists::truncate(&mut policies, max_bytes),
             policies,
+            feedback: Feedback::default().with(warning),
         }
     });
     Ok(Reply::Report(Box::new(summarize.await)))

@@ -12,6 +12,8 @@ use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_broker::Login;
 use hubbub_broker::quota::exceeded;
+use hubbub_shared::protocol::spec::{OFF, SilenceSpec, Spec};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::conversation::ConversationChange;
@@ -84,7 +86,7 @@ pub(crate) fn silences(call: Call<'_>) -> Result<Outcome> {
     let truncated = lists::truncate(&mut silences, lists::max_bytes(call.caller)?);
     Ok(Outcome::Reply(Reply::Silences(SilencesReply {
         silences,
-        warning: None,
+        feedback: Feedback::default(),
         truncated,
     })))
 }
@@ -139,7 +141,7 @@ fn write(
         (None, Start::Weekly(..)) => FOREVER.into(),
         (None, _) => command.required("for")?,
     };
-    let is_lifting = length.eq_ignore_ascii_case(arguments::OFF);
+    let is_lifting = length.eq_ignore_ascii_case(OFF);
     let is_admin = !access.has_accounts() || access.is_admin(call.login());
     let author = command.text("by")?;
     if author.is_some() && !is_lifting {
@@ -304,27 +306,28 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
     let now = clock::timestamp();
     let mut warnings = Vec::new();
     for old in change.overruled(call) {
-        warnings.push(format!("this ends {}", describe_silence(call, old)));
+        warnings.push(WarningCode::SideEffect.saying(format!("this ends {}", describe_silence(call, old))));
     }
     for other in change.remaining(&call.server.access, call.login(), now) {
-        warnings.push(format!("{} remains", describe_silence(call, other)));
+        warnings.push(WarningCode::Remains.saying(format!("{} remains", describe_silence(call, other))));
     }
     if let Some(new) = &change.new {
+        let period = describe_period(new, |at| call.caller.zone.readable(at));
+        let verb = if new.has_begun(now) { "silenced" } else { "planned a silence of" };
         return Reply::Silences(SilencesReply {
             silences: vec![describe(new, now)],
-            warning: lists::warning(&warnings),
+            feedback: Feedback::new(format!("{verb} {} {period}", new.pattern)).with(warnings),
             truncated: false,
         });
     }
 
     let name = change.pattern.as_str();
     if change.is_empty() {
-        let missing = format!("{name} has no such silence; the silences command lists them");
-        warnings.insert(0, missing);
-        return Reply::Done(Done::unchanged(warnings.join("; ")));
+        let done = Done::unchanged(format!("{name} has no such silence"));
+        return Reply::Done(done.with(warnings));
     }
     let done = Done::new(format!("lifted the silence of {name}"));
-    Reply::Done(done.with_warning(lists::warning(&warnings)))
+    Reply::Done(done.with(warnings))
 }
 
 /// Parses the arguments `from`, `hours` and `tz`. This may read files.
@@ -354,10 +357,8 @@ fn parse_silence(
     let command = &call.command();
     let is_whole = command.flag("replace")? == Some(true);
     let kept = old.filter(|_| !is_whole);
-    let reason = match command.text("reason")? {
-        Some(reason) => validate_short_text(&reason, "a reason")?,
-        None => kept.map(|old| old.reason.clone()).unwrap_or_default(),
-    };
+    let spec = kept.map(spec).unwrap_or_default().patched(command)?;
+    let reason = validate_short_text(&spec.reason.unwrap_or_default(), "a reason")?;
     let mut silence = Silence {
         pattern: pattern.to_string(),
         tenant: call.tenant(),
@@ -373,9 +374,9 @@ fn parse_silence(
         Start::Now => {}
         Start::At(from) => silence.since = from,
         Start::Weekly(hours) => {
-            let zone = match kept.and_then(|old| old.recurrence.as_ref()) {
-                Some((_, zone)) if !command.has("tz") => zone.clone(),
-                _ => Zone::for_hours(&arguments::zone(call)?)?,
+            let zone = match spec.tz {
+                Some(name) => Zone::get(Some(&name))?,
+                None => Zone::for_hours(&call.caller.zone)?,
             };
             silence.recurrence = Some((hours, zone));
             // Like a policy, it outlasts the login with which it was added.
@@ -537,12 +538,26 @@ fn describe(silence: &Silence, now: Timestamp) -> SilenceInfo {
         hours: recurrence.map(|(hours, _)| hours.to_string()),
         tz: recurrence.map(|(_, zone)| zone.name().to_owned()),
         recurs_until: has_last_day.then(|| format_time(silence.until)),
+        spec: (silence.until == Timestamp::MAX).then(|| spec(silence)),
+    }
+}
+
+fn spec(silence: &Silence) -> SilenceSpec {
+    let recurrence = silence.recurrence.as_ref();
+    SilenceSpec {
+        hours: recurrence.map(|(hours, _)| hours.to_string()),
+        tz: recurrence.map(|(_, zone)| zone.name().to_owned()),
+        reason: Some(silence.reason.clone()).filter(|reason| !reason.is_empty()),
     }
 }
 
 fn describe_period(silence: &Silence, format_time: impl Fn(Timestamp) -> String) -> String {
     if let Some((hours, zone)) = &silence.recurrence {
-        return format!("for the hours {hours} in {}", zone.name());
+        let mut text = format!("for the hours {hours} in {}", zone.name());
+        if silence.until < Timestamp::MAX {
+            text += &format!(" until {}", format_time(silence.until));
+        }
+        return text;
     }
     let until = format_time(silence.until);
     if silence.is_planned {

@@ -3,7 +3,7 @@
 use super::targets;
 use crate::accounts::by_other;
 use crate::context::{OwnedCall, Result, SqlResult, format_time, validate_short_text};
-use crate::paging::change::{Draft, change, to_json};
+use crate::paging::change::{Draft, change, describe_update, to_json};
 use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
 use crate::paging::delivery::{DeliveryTable, Destination, Purpose, SecurityNotice, SigningKeys};
 use crate::paging::{arguments, lists};
@@ -11,10 +11,12 @@ use hubbub_auth::{digest, random_secret};
 use hubbub_broker::Principal;
 use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, Target};
+use hubbub_shared::protocol::spec::{ContactSpec, Priority, Seconds, Spec};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::clock;
 use hubbub_shared::names::direct::PRIVATE_TOPIC_PREFIX;
 use hubbub_shared::names::fold_case;
-use hubbub_shared::protocol::delivery::{PushKeyReply, TargetState};
+use hubbub_shared::protocol::delivery::{Conditions, PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
@@ -28,9 +30,6 @@ use hubbub_store::Sql;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The arguments of `contact add` that change an existing contact method.
-const OPTIONS: [&str; 5] = ["after", "label", "priority", "hours", "tz"];
-
 pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
     require_account(&call)?;
     let command = &call.command();
@@ -41,13 +40,14 @@ pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
         Some("add") => {
             let changed = change(&call, false, add).await?;
             let mut reply = Box::new(changed.value);
-            reply.warning = changed.warning;
+            reply.feedback.warn(changed.warnings);
             if reply.created && reply.contact.status.state == TargetState::Unverified {
                 let contact = changed.table.get(reply.contact.id as DestinationId);
                 let contact = contact.ok_or_else(no_such_contact)?.clone();
                 let sent = call.in_background(send_code(&call, &contact)).await;
                 reply.code_sent = sent.is_ok();
-                reply.warning = sent.err().map(|error| error.message.into_owned());
+                let failure = sent.err().map(|error| WarningCode::NoEffect.saying(error.message));
+ reply.feedback.warn(failure);
             }
             Reply::Contact(reply)
         }
@@ -139,7 +139,7 @@ fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
     };
     let account = account.ok_or_else(|| {
         ProtocolError::bad_argument(
-            "the operator has no contact methods; name an account, as in person=ann",
+            "the operator has no contact methods; name the person",
         )
     })?;
     Ok((fold_case(&account.name), account.serial))
@@ -224,6 +224,7 @@ fn describe(
             added_by: (!is_own).then(|| author.unwrap_or_else(|| Principal::Operator.to_string())),
             after_s: stored.definition.after_s,
             conditions: contact.filter.conditions(),
+            spec: spec(contact),
             status: targets::status(sql, table, &stored)?,
             created_at: format_time(stored.created_at),
             label: stored.definition.label,
@@ -232,15 +233,36 @@ fn describe(
     Ok(rows)
 }
 
+fn spec(contact: &Destination) -> ContactSpec {
+    let Conditions { priority, hours, tz } = contact.filter.conditions();
+    let after_s = contact.definition.after_s;
+    ContactSpec {
+        label: contact.definition.label.clone(),
+        after: (after_s > 0).then_some(Seconds(after_s)),
+        priority: priority.map(Priority),
+        hours,
+        tz,
+    }
+}
+
+/// Returns a reply whose summary names a contact method, and says whether it is verified.
 fn reply(draft: &mut Draft<'_>, id: DestinationId) -> SqlResult<ContactReply> {
     let contact = describe(draft.sql, &draft.table, &[id])?.pop();
+    let contact = contact.ok_or_else(no_such_contact)?;
+    let state = match contact.status.state {
+        TargetState::Unverified => ", not verified",
+        // Nobody confirms a private topic.
+        _ if contact.kind == "ntfy" => "",
+        _ => ", verified",
+    };
+    let ContactInfo { person, target, .. } = &contact;
     Ok(ContactReply {
-        contact: contact.ok_or_else(no_such_contact)?,
+        feedback: Feedback::new(format!("contact method {id} of {person}: {target}{state}")),
+        contact,
         created: false,
         code_sent: false,
         secret: None,
         topic_url: None,
-        warning: None,
     })
 }
 
@@ -256,26 +278,22 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     };
     let person = definition.person.clone().unwrap_or_default();
 
-    let old_filter = old.as_ref().map(|old| old.filter.clone());
+    let old_spec = old.as_deref().map(spec).unwrap_or_default();
+    let ContactSpec { label, after, priority, hours, tz } = old_spec.clone().patched(command)?;
     // An admin means the person's day, if the hub knows where they live.
     let zone = match draft.table.zone_of(&person) {
         Some(zone) if !call.is_own_account(&person) => ClientZone::new(Some(zone.name())),
         _ => call.caller.zone.clone(),
     };
-    let filter = arguments::filter(command, &old_filter.unwrap_or_default(), &zone)?;
-    definition.conditions = to_json(&filter);
-    if let Some(text) = command.text("after")? {
-        definition.after_s =
-            arguments::parse_seconds("after", &text, Duration::ZERO..=MAX_FIRST_PAGE_DELAY)?;
-    }
-    if let Some(label) = command.text("label")? {
-        definition.label =
-            Some(validate_short_text(&label, "a label")?).filter(|label| !label.is_empty());
-    }
+    definition.conditions = to_json(&arguments::filter(command, priority, hours, tz, &zone)?);
+    let delays = Duration::ZERO..=MAX_FIRST_PAGE_DELAY;
+    definition.after_s = arguments::seconds_within("after", after, delays)?.unwrap_or(0);
+    let label = validate_short_text(&label.unwrap_or_default(), "a label")?;
+    definition.label = Some(label).filter(|label| !label.is_empty());
     // An admin vouches for an address by adding it for somebody else, but not by editing it.
     let is_edit = old.is_some()
         && (arguments::id(command, "target").is_some()
-            || OPTIONS.iter().any(|option| command.has(option)));
+            || ContactSpec::KEYS.iter().any(|key| command.has(key.argument)));
     definition.is_verified |= !is_edit && call.is_admin() && !call.is_own_account(&person);
     definition.is_ended = false;
 
@@ -309,12 +327,17 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     {
         topic_url = Some(format!("{}/{topic}", call.server.delivery.sender.hub_url()));
     }
-    Ok(ContactReply {
+    let mut reply = ContactReply {
         created: old.is_none(),
         topic_url,
         secret: draft.new_secrets.pop().map(|(_, secret)| secret),
         ..reply(draft, id)?
-    })
+    };
+    let verb = if reply.created { "added" } else { "updated" };
+    let mut clauses = vec![format!("{verb} {}", reply.feedback.summary)];
+    clauses.extend(describe_update(&old_spec, &reply.contact.spec, command));
+    reply.feedback.summary = clauses.join("; ");
+    Ok(reply)
 }
 
 /// Notifies `person` of a new contact method, through their conversation and their other contact methods.

@@ -12,6 +12,7 @@ use crate::paging::{arguments, lists};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, Provider};
+use hubbub_shared::protocol::feedback::WarningCode;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::delivery::{
     PROVIDER_KINDS, ProviderInfo, ProvidersReply, TargetState, TestReply,
@@ -46,10 +47,7 @@ pub(crate) async fn provider(call: Arc<OwnedCall>) -> Result<Reply> {
         }
         Some("test") => return test(call.clone(), kind).await,
         _ => {
-            let mut changed = change(&call, is_dry_run, move |draft| delete(draft, kind)).await?;
-            if let (Some(warning), Some(gap)) = (&mut changed.value.warning, &changed.warning) {
-                *warning += &format!("; {gap}");
-            }
+            let changed = change(&call, is_dry_run, move |draft| delete(draft, kind)).await?;
             changed.into_reply()
         }
     };
@@ -275,11 +273,11 @@ fn delete(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
     let count = dependents(&draft.table, kind).len();
     let warning = (count > 0).then(|| {
         let targets = pluralize(count, "target");
-        format!("{targets} will receive nothing until the provider is set again")
+        WarningCode::MayBeLost.saying(format!("{targets} will receive nothing until the provider is set again"))
     });
     Ok(draft
         .deleted(&format!("provider {kind}"))
-        .with_warning(warning))
+        .with(warning))
 }
 
 /// Sends a test notification through a provider, and records the response.

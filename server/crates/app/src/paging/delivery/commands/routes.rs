@@ -2,7 +2,7 @@
 
 use super::targets;
 use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
-use crate::paging::change::{Draft, change, to_json};
+use crate::paging::change::{Draft, change, describe_update, summarize_changes, to_json};
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, StoredDestination,
 };
@@ -11,12 +11,13 @@ use crate::paging::health::watchdog;
 use crate::paging::time::Filter;
 use crate::paging::{arguments, lists};
 use hubbub_notify::Target;
-use hubbub_shared::encoding::text::delivery::format_conditions;
+use hubbub_shared::protocol::spec::{Priority, RouteSpec, Spec};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, is_server_local, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
-use hubbub_shared::protocol::delivery::{RouteInfo, RouteReply, RoutesReply};
+use hubbub_shared::protocol::delivery::{Conditions, RouteInfo, RouteReply, RoutesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_store::Sql;
@@ -113,12 +114,54 @@ fn describe(
             secret_id: route.target.secret_id(),
             added_by: lists::owner_name(&stored.definition.author),
             conditions: route.filter.conditions(),
+            spec: spec(&route.filter),
             status: targets::status(sql, table, &stored)?,
             created_at: format_time(stored.created_at),
             source: stored.definition.source.unwrap_or_default(),
         });
     }
     Ok(rows)
+}
+
+fn spec(filter: &Filter) -> RouteSpec {
+    let Conditions { priority, hours, tz } = filter.conditions();
+    RouteSpec {
+        priority: priority.map(Priority),
+        hours,
+        tz,
+    }
+}
+
+/// Returns the filter that a command gives a route which has the `old` one.
+fn parse_filter(call: &OwnedCall, old: Option<&Filter>) -> Result<Filter> {
+    let command = &call.command();
+    let is_replacement = command.flag("replace")? == Some(true);
+    let kept = old.filter(|_| !is_replacement).map(spec);
+    let RouteSpec { priority, hours, tz } = kept.unwrap_or_default().patched(command)?;
+    arguments::filter(command, priority, hours, tz, &call.caller.zone)
+}
+
+/// Returns the reply about a route, which was new unless it had the `old` filter.
+fn reply(
+    draft: &mut Draft<'_>,
+    stored: Vec<StoredDestination>,
+    old: Option<&Filter>,
+    secret: Option<String>,
+) -> SqlResult<RouteReply> {
+    let call = draft.call;
+    let warnings = Vec::from_iter(stored.iter().flat_map(|route| warnings(call, &route.definition)));
+    let route = describe(draft.sql, &draft.table, stored)?.swap_remove(0);
+    let verb = if old.is_some() { "updated" } else { "added" };
+    let RouteInfo { id, source, target, .. } = &route;
+    let mut clauses = vec![format!("{verb} route {id} from {source} to {target}")];
+    let old_spec = old.map(spec).unwrap_or_default();
+    clauses.extend(describe_update(&old_spec, &route.spec, &call.command()));
+    Ok(RouteReply {
+        route,
+        created: old.is_none(),
+        secret,
+        feedback: summarize_changes(&clauses, draft.is_dry_run).with(warnings),
+    })
 }
 
 fn parse_source(text: &str) -> Result<Pattern> {
@@ -141,9 +184,10 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         _ => command.required("target")?.into_owned(),
     };
     let target = parse_target(draft.call, &source, &text)?;
-    let filter = arguments::filter(command, &Filter::default(), &draft.call.caller.zone)?;
 
     let old = find_by_address(&draft.table, &source, &target.fingerprint());
+    let old_filter = old.as_ref().map(|old| &old.filter);
+    let filter = parse_filter(draft.call, old_filter)?;
     draft.reserve(usize::from(old.is_none()))?;
     let new = draft.define(&text, &target);
     let definition = Definition {
@@ -165,20 +209,8 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         destinations::load(draft.sql, &[id])?
     };
 
-    let mut warnings = warnings(draft.call, &source, &text);
-    if let Some(old) = &old
-        && old.filter != filter
-        && old.filter != Filter::default()
-    {
-        let conditions = format_conditions(&old.filter.conditions());
-        warnings.push(format!("this replaces the conditions {conditions}"));
-    }
-    Ok(RouteReply {
-        route: describe(draft.sql, &draft.table, stored)?.swap_remove(0),
-        created: old.is_none(),
-        secret: draft.new_secrets.pop().map(|(_, secret)| secret),
-        warning: lists::warning(&warnings),
-    })
+    let secret = draft.new_secrets.pop().map(|(_, secret)| secret);
+    reply(draft, stored, old_filter, secret)
 }
 
 /// Changes what a command names of a route, which keeps its id and its backlog.
@@ -222,11 +254,7 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
         source: Some(source.to_string()),
         target: new.target,
         fingerprint: new.fingerprint,
-        conditions: to_json(&arguments::filter(
-            command,
-            &old.filter,
-            &draft.call.caller.zone,
-        )?),
+        conditions: to_json(&parse_filter(draft.call, Some(&old.filter))?),
         secret: kept_secret.or(new_secret.clone()),
         is_ended: old.definition.is_ended && !is_moved,
         ..old.definition.clone()
@@ -237,12 +265,7 @@ fn set(draft: &mut Draft<'_>) -> SqlResult<RouteReply> {
     }
 
     let stored = destinations::load(draft.sql, &[old.id])?;
-    Ok(RouteReply {
-        route: describe(draft.sql, &draft.table, stored)?.swap_remove(0),
-        created: false,
-        secret: new_secret,
-        warning: lists::warning(&warnings(draft.call, &source, &text)),
-    })
+    reply(draft, stored, Some(&old.filter), new_secret)
 }
 
 /// Parses the target of a route from `source`, and checks that the route can exist.
@@ -255,22 +278,23 @@ fn parse_target(call: &OwnedCall, source: &Pattern, text: &str) -> Result<Target
     targets::parse_outside(call, text)
 }
 
-fn warnings(call: &OwnedCall, source: &Pattern, target: &str) -> Vec<String> {
+fn warnings(call: &OwnedCall, route: &Definition) -> Vec<Warning> {
+    let source = route.source.as_deref().unwrap_or_default();
     let mut warnings = Vec::new();
     if let Some(owner) = call
         .server
-        .outranked_private_owner(&call.caller, source.as_str())
+        .outranked_private_owner(&call.caller, source)
     {
-        warnings.push(format!("the private channel {source} belongs to {owner}"));
+        warnings.push(WarningCode::Exposed.saying(format!("the private channel {source} belongs to {owner}")));
     }
     for (prefix, url) in [
         ("slack", "https://hooks.slack.com/"),
         ("discord", "https://discord.com/api/webhooks/"),
     ] {
-        if target.starts_with(url) {
-            warnings.push(format!(
+        if route.target.starts_with(url) {
+            warnings.push(WarningCode::MayBeLost.saying(format!(
                 "this service needs its own format; use {prefix}:{url}… as the target"
-            ));
+            )));
         }
     }
     warnings
@@ -318,7 +342,8 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Reply> {
         format!("$dead.route-{}", route.id)
     };
     let unsent = pluralize(waiting as usize, "waiting notification");
-    let warning = (waiting > 0).then(|| format!("it did not send {unsent}; see {place}"));
+    let message = format!("the route did not send {unsent}; see {place}");
+ let warning = (waiting > 0).then(|| WarningCode::MayBeLost.saying(message));
     let done = Done::new(format!("deleted route {}", route.id));
-    Ok(Reply::Done(done.with_warning(warning)))
+    Ok(Reply::Done(done.with(warning)))
 }

@@ -14,12 +14,13 @@ use crate::paging::time::{Filter, TimeSpec};
 use crate::paging::{arguments, lists};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_broker::{AccountId, Login};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 use hubbub_shared::protocol::oncall::{
-    CoverageProblem, MethodInfo, OncallReply, OverrideInfo, PoliciesReply, PolicyInfo,
+    CoverageProblem, Impact, MethodInfo, OncallReply, OverrideInfo, PoliciesReply, PolicyInfo,
     RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
 };
 use hubbub_shared::protocol::reply::Reply;
@@ -27,7 +28,7 @@ use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Timestamp, clock};
 use std::sync::Arc;
 
-/// The maximum number of problems in a warning.
+/// The maximum number of problems of which a reply warns.
 const MAX_WARNINGS: usize = 5;
 
 pub(crate) async fn policies(call: Arc<OwnedCall>) -> Result<Reply> {
@@ -128,29 +129,39 @@ fn describe(
     })
 }
 
-/// Returns the warning for somebody whose change has reduced coverage from `before` to `after`.
-pub(crate) fn reduction_warning(
+/// Returns the warnings for somebody whose change has reduced coverage from `before` to `after`.
+pub(crate) fn reduction_warnings(
     access: &Arc<AccessControl>,
     login: Option<Arc<Login>>,
     zone: &ClientZone,
     before: &Forecast,
     after: &Forecast,
-) -> Option<String> {
+) -> Vec<Warning> {
     let visibility = Visibility::new(access, login.clone());
     let reductions = after.reductions(before);
     let mut visible =
         reductions.filter(|problem| may_see_channel(access, login.as_deref(), &problem.channel));
     let listed = visible.by_ref().take(MAX_WARNINGS);
-    let readable =
-        |at: &str| zone.readable(at.parse::<jiff::Timestamp>().unwrap_or_default().into());
-    let mut lines = Vec::new();
-    for problem in listed.map(|problem| redact(problem, &visibility)) {
-        lines.push(problem.describe(&problem.recipient, readable));
+    let mut warnings = Vec::new();
+    for problem in listed {
+        warnings.push(problem_warning(&redact(problem, &visibility), zone));
     }
     if visible.next().is_some() {
-        lines.push("the oncall command lists more".to_owned());
+        let warning = WarningCode::Incomplete.saying("there are more gaps in the coverage");
+        warnings.push(warning.with_hint("hubbub oncall lists them"));
     }
-    lists::warning(&lines)
+    warnings
+}
+
+/// Describes a problem, with its times in `zone`.
+pub(crate) fn problem_warning(problem: &CoverageProblem, zone: &ClientZone) -> Warning {
+    let readable =
+        |at: &str| zone.readable(at.parse::<jiff::Timestamp>().unwrap_or_default().into());
+    let code = match problem.impact {
+        Impact::NobodyPaged => WarningCode::PagesNobody,
+        Impact::RecipientSkipped | Impact::StepSkipped => WarningCode::Coverage,
+    };
+    code.saying(problem.describe(&problem.recipient, readable))
 }
 
 /// Returns `true` if `login` may read a channel, or some of those that a pattern matches.
@@ -235,6 +246,7 @@ impl<'a> Viewer<'a> {
             conditions: policy.filter.conditions(),
             repeat_s: policy.repeat_s,
             ack_timeout_s: policy.ack_timeout_s,
+            spec: self.call.is_admin().then(|| policies::spec(policy)),
             steps: steps.collect(),
             unused: is_shadowed(self.coverage.table, policy, self.now),
         }
@@ -276,6 +288,7 @@ impl<'a> Viewer<'a> {
             start: TimeSpec::Once(rotation.start()).to_string(),
             tz: schedule.zone.name().to_owned(),
             hours: schedule.hours.map(|hours| hours.to_string()),
+            spec: self.call.is_admin().then(|| rotations::spec(rotation)),
             applies_at: (applies_at > self.now).then(|| format_time(applies_at)),
             shifts: shifts.collect(),
             overrides: overrides.collect(),

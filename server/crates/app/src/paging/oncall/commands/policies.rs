@@ -1,9 +1,9 @@
 //! The `policy` command.
 
-use super::Viewer;
+use super::{Viewer, problem_warning};
 use super::rotations::{self, find_rotation};
 use crate::context::{OwnedCall, Result, SqlResult};
-use crate::paging::change::{Draft, change, describe_changes};
+use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
 use crate::paging::delivery::commands::targets;
 use crate::paging::delivery::db::destinations::{Definition, DestinationId};
 use crate::paging::delivery::{DeliveryTable, Purpose};
@@ -13,11 +13,13 @@ use crate::paging::oncall::validate_name;
 use crate::paging::time::check_plausible;
 use crate::paging::{arguments, lists};
 use hubbub_net::rt;
+use hubbub_shared::protocol::delivery::Conditions;
+use hubbub_shared::protocol::spec::{OFF, PolicySpec, Priority, Seconds, Spec, split_step};
 use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
+use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, literal, quote};
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
@@ -35,10 +37,6 @@ use std::time::Duration;
 
 /// The longest delay of a step, and the longest interval of repeats.
 const MAX_DELAY: Duration = Duration::from_secs(86_400);
-/// The value of `repeat` for an interval that grows.
-const GROWING: &str = "auto";
-/// The value of `ack_timeout` for acknowledgments that do not expire.
-const NO_TIMEOUT: &str = "off";
 /// The bounds of a fixed interval of repeats.
 const REPEATS: RangeInclusive<Duration> = MIN_ALERT_REPEAT..=MAX_DELAY;
 /// The bounds of an acknowledgment timeout.
@@ -108,14 +106,23 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     let at = preview_at.unwrap_or(changed.now);
     let followed = table.policies.select(&channel, priority, at);
     let (changes, secrets) = changed.value;
+    let problems = viewer.problems(&changed.forecast, &[policy]);
+    // The warnings about the change cover all policies, but name only the problems that are new.
+    let mut warnings = changed.warnings;
+    for problem in &problems {
+        let warning = problem_warning(problem, &call.caller.zone);
+        if !warnings.contains(&warning) && !command.has("assume") {
+            warnings.push(warning);
+        }
+    }
     Ok(Reply::Policy(Box::new(PolicyReply {
+        feedback: summarize_changes(&changes, is_dry_run).with(warnings),
         policy: viewer.policy(policy, Some(&channel), Some(priority), at),
         changes,
         dry_run: is_dry_run,
         follows: followed.map(|policy| policy.name.clone()),
-        problems: viewer.problems(&changed.forecast, &[policy]),
+        problems,
         secrets: if is_dry_run { Vec::new() } else { secrets },
-        warning: changed.warning,
     })))
 }
 
@@ -176,17 +183,18 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
             ..Policy::default()
         },
     };
-    parse_options(command, &draft.call.caller.zone, &mut policy)?;
+    let spec = spec(&policy).patched(command)?;
+    apply_options(command, &spec, &draft.call.caller.zone, &mut policy)?;
 
     let mut parser = StepParser {
         draft,
         new_targets: Vec::new(),
     };
-    let steps = parser.parse_steps(command)?;
-    let new_targets = parser.new_targets;
-    if !steps.is_empty() {
-        policy.steps = steps;
+    // Steps that are kept go on naming the same accounts, even deleted ones.
+    if !command.words("steps")?.is_empty() {
+        policy.steps = parser.parse_steps(&spec.steps)?;
     }
+    let new_targets = parser.new_targets;
     check(&policy)?;
     draft.reserve(new_targets.len())?;
 
@@ -226,24 +234,19 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
     Ok((changes, draft.new_secrets.iter().map(describe).collect()))
 }
 
-/// Applies the command's channels, conditions and intervals to `policy`.
-fn parse_options(command: &Command<'_>, zone: &ClientZone, policy: &mut Policy) -> Result<()> {
-    let channels = arguments::list(command, "channels")?;
-    if !channels.is_empty() {
-        let patterns = channels.iter().map(|text| Pattern::parse(text));
-        policy.channels = patterns.collect::<Result<_>>()?;
-    }
-    policy.filter = arguments::filter(command, &policy.filter, zone)?;
-    policy.repeat_s = match command.text("repeat")?.as_deref() {
-        None => policy.repeat_s,
-        Some(GROWING) => None,
-        Some(text) => Some(arguments::parse_seconds("repeat", text, REPEATS)?),
-    };
-    policy.ack_timeout_s = match command.text("ack_timeout")?.as_deref() {
-        None => policy.ack_timeout_s,
-        Some(NO_TIMEOUT) => None,
-        Some(text) => Some(arguments::parse_seconds("ack_timeout", text, ACK_TIMEOUTS)?),
-    };
+/// Gives `policy` the options of `spec`, except for its steps.
+fn apply_options(
+    command: &Command<'_>,
+    spec: &PolicySpec,
+    zone: &ClientZone,
+    policy: &mut Policy,
+) -> Result<()> {
+    let channels = spec.channels.iter().flat_map(|text| text.split(','));
+    policy.channels = channels.map(|text| Pattern::parse(text.trim())).collect::<Result<_>>()?;
+    let (hours, tz) = (spec.hours.clone(), spec.tz.clone());
+    policy.filter = arguments::filter(command, spec.priority, hours, tz, zone)?;
+    policy.repeat_s = arguments::seconds_within("repeat", spec.repeat, REPEATS)?;
+    policy.ack_timeout_s = arguments::seconds_within("ack_timeout", spec.ack_timeout, ACK_TIMEOUTS)?;
     Ok(())
 }
 
@@ -261,7 +264,7 @@ fn check(policy: &Policy) -> Result<()> {
     let problem = if is_default && (!channels.is_empty() || is_filtered) {
         "the default policy covers all channels at all hours, from priority high or lower; give a narrower policy another name".to_owned()
     } else if !is_default && channels.is_empty() || steps.is_empty() {
-        "a policy needs channels, as in channels=ops.*, and at least one step, such as rotation:ops"
+        "a policy needs channels, such as ops.*, and at least one step"
             .to_owned()
     } else if channels.iter().any(is_reserved) {
         format!("channels that start with $ have no alerts, except for {HUB_ALERTS}")
@@ -285,27 +288,24 @@ struct StepParser<'a, 'b> {
 }
 
 impl StepParser<'_, '_> {
-    fn parse_steps(&mut self, command: &Command<'_>) -> Result<Vec<PolicyStep>> {
+    fn parse_steps(&mut self, texts: &[String]) -> Result<Vec<PolicyStep>> {
         let mut steps = Vec::new();
         // One more than the limit suffices for the error.
-        for text in command.words("steps")?.iter().take(MAX_POLICY_ITEMS + 1) {
-            let (after_s, recipients) = match text.split_once('=') {
-                Some((delay, rest)) if !delay.contains(':') => (
-                    arguments::parse_seconds("a step's delay", delay, Duration::ZERO..=MAX_DELAY)?,
-                    rest,
-                ),
-                _ => (0, &**text),
-            };
+        for text in texts.iter().take(MAX_POLICY_ITEMS + 1) {
+            let (delay, recipients) = split_step(text);
+            let recipients = Vec::from_iter(recipients);
+            let delay = delay.strip_suffix('=').unwrap_or("0s");
+            let after_s = arguments::parse_seconds("a step's delay", delay, Duration::ZERO..=MAX_DELAY)?;
             let mut step = PolicyStep {
                 after_s,
                 recipients: Vec::new(),
             };
-            if recipients.split(',').count() > MAX_POLICY_ITEMS {
+            if recipients.len() > MAX_POLICY_ITEMS {
                 let message = format!("a step may have {MAX_POLICY_ITEMS} recipients");
                 return Err(ProtocolError::bad_argument(message));
             }
-            for text in recipients.split(',') {
-                let recipient = self.parse_recipient(text.trim())?;
+            for text in recipients {
+                let recipient = self.parse_recipient(text)?;
                 if !step.recipients.contains(&recipient) {
                     step.recipients.push(recipient);
                 }
@@ -368,6 +368,30 @@ impl StepParser<'_, '_> {
     }
 }
 
+/// Returns the options of a policy. Each outside target is `target:ID`.
+pub(super) fn spec(policy: &Policy) -> PolicySpec {
+    let Conditions { priority, hours, tz } = policy.filter.conditions();
+    let steps = policy.steps.iter();
+    PolicySpec {
+        channels: policy.channels.iter().map(|pattern| literal(pattern.as_str())).collect(),
+        priority: priority.map(Priority),
+        hours,
+        tz,
+        steps: steps.map(|step| format_step(step, Recipient::to_string)).collect(),
+        repeat: policy.repeat_s.map(Seconds),
+        ack_timeout: policy.ack_timeout_s.map(Seconds),
+    }
+}
+
+/// Formats a step as `policy set` takes it.
+fn format_step(step: &PolicyStep, recipient: impl Fn(&Recipient) -> String) -> String {
+    let recipients = Vec::from_iter(step.recipients.iter().map(recipient)).join(",");
+    match step.after_s {
+        0 => recipients,
+        after_s => format!("{}={recipients}", format_seconds(after_s)),
+    }
+}
+
 /// Returns a policy's parts as the command takes them, with outside targets masked.
 fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 5] {
     let or_none = |text: String| match &*text {
@@ -378,23 +402,17 @@ fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String);
         Recipient::Target(id) if let Some(stored) = table.get(*id) => stored.target.masked(),
         _ => recipient.to_string(),
     };
-    let step = |step: &PolicyStep| {
-        let recipients = Vec::from_iter(step.recipients.iter().map(recipient)).join(",");
-        match step.after_s {
-            0 => recipients,
-            after_s => format!("{}={recipients}", format_seconds(after_s)),
-        }
-    };
+    let step = |step| format_step(step, recipient);
     let channels = Vec::from_iter(policy.channels.iter().map(Pattern::as_str)).join(",");
     let conditions = format_conditions(&policy.filter.conditions());
     let interval =
         |seconds: Option<u64>, none: &str| seconds.map_or(none.to_owned(), format_seconds);
-    let ack_timeout = interval(policy.ack_timeout_s, NO_TIMEOUT);
+    let ack_timeout = interval(policy.ack_timeout_s, OFF);
     let steps = Vec::from_iter(policy.steps.iter().map(step)).join(" ");
     [
         ("channels", or_none(channels)),
         ("conditions", or_none(conditions)),
-        ("repeat", interval(policy.repeat_s, GROWING)),
+        ("repeat", interval(policy.repeat_s, "auto")),
         ("acknowledgment timeout", ack_timeout),
         ("steps", steps),
     ]

@@ -1,8 +1,11 @@
 //! Warns of a change that leaves alerts to another policy, or leaves a policy or a rotation unused.
 
+use super::problem_warning;
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::oncall::forecast::{Forecast, SampleAlert, followed_policies, is_shadowed};
 use crate::paging::oncall::policy::{Policy, Recipient};
+use hubbub_shared::zone::ClientZone;
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
 use hubbub_shared::protocol::oncall::Impact;
@@ -14,8 +17,9 @@ pub(crate) fn policy_warnings(
     old: &DeliveryTable,
     new: &DeliveryTable,
     forecast: &Forecast,
+    zone: &ClientZone,
     now: Timestamp,
-) -> Vec<String> {
+) -> Vec<Warning> {
     let [before, after] = [old, new].map(|it| &it.policies);
     let mut warnings = Vec::new();
     if before.iter().eq(after.iter()) {
@@ -29,8 +33,8 @@ pub(crate) fn policy_warnings(
             alert.policies[0] == Some(policy) && !changed.is_some_and(|it| excludes(it, alert))
         };
         for (successor, places) in successors([old, new], policy, is_dropped, now) {
-            let effect = describe_successor(new, successor, forecast);
-            warnings.push(format!("alerts in {places} {alerts} {effect}"));
+            let effect = describe_successor(new, successor, forecast, zone);
+            warnings.push(WarningCode::Coverage.saying(format!("alerts in {places} {alerts} {effect}")));
         }
     }
     for policy in after.iter().filter(|it| before.get(&it.name) != Some(it)) {
@@ -43,25 +47,25 @@ pub(crate) fn policy_warnings(
         let is_excluded = |alert: &SampleAlert<'_, 2>| excludes(policy, alert);
         let successors = successors([old, new], policy, is_excluded, now);
         for (successor, places) in &successors {
-            let mut effect = describe_successor(new, *successor, forecast);
+            let mut effect = describe_successor(new, *successor, forecast, zone);
             if successor.is_none() && successors.len() > 1 {
                 effect += " if no other policy covers them";
             }
             let name = &policy.name;
-            warnings.push(format!(
+            warnings.push(WarningCode::Coverage.saying(format!(
                 "alerts in {places} {alerts} of policy {name} {effect}"
-            ));
+            )));
         }
     }
     for policy in after.iter().filter(|it| is_shadowed(new, it, now)) {
         if before.get(&policy.name) != Some(policy) || !is_shadowed(old, policy, now) {
-            warnings.push(unused_policy(&policy.name));
+            warnings.push(WarningCode::NoEffect.saying(unused_policy(&policy.name)));
         }
     }
     warnings.extend(describe_ties(old, new, now));
     for name in new.rotations.values().map(|it| &it.name) {
         if before.user_of(name).is_some() && after.user_of(name).is_none() {
-            warnings.push(unused_rotation(name));
+            warnings.push(WarningCode::NoEffect.saying(unused_rotation(name)));
         }
     }
     warnings
@@ -69,7 +73,7 @@ pub(crate) fn policy_warnings(
 
 /// Returns a warning for each pattern that a changed policy shares with another one of the same
 /// conditions, so that only their names decide. A policy that gets no alerts has its own warning.
-fn describe_ties(old: &DeliveryTable, new: &DeliveryTable, now: Timestamp) -> Vec<String> {
+fn describe_ties(old: &DeliveryTable, new: &DeliveryTable, now: Timestamp) -> Vec<Warning> {
     let is_changed = |policy: &Policy| old.policies.get(&policy.name) != Some(policy);
     let mut warnings = Vec::new();
     for winner in new.policies.iter() {
@@ -80,10 +84,10 @@ fn describe_ties(old: &DeliveryTable, new: &DeliveryTable, now: Timestamp) -> Ve
                 && (is_changed(winner) || is_changed(loser))
                 && !is_shadowed(new, loser, now)
             {
-                warnings.push(format!(
+                warnings.push(WarningCode::Coverage.saying(format!(
                     "the policies {0} and {1} both name {pattern}, and only {0} gets its alerts",
                     winner.name, loser.name
-                ));
+                )));
             }
         }
     }
@@ -123,7 +127,7 @@ fn successors<'a>(
 }
 
 /// Says whom alerts page under the policy with this name, as in `follow policy ops, which pages ann`.
-fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Forecast) -> String {
+fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Forecast, zone: &ClientZone) -> String {
     let Some(policy) = name.and_then(|name| table.policies.get(name)) else {
         return "page nobody".to_owned();
     };
@@ -131,7 +135,7 @@ fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Fore
     // The gap may have existed before, in which case no other warning mentions it.
     let mut problems = forecast.problems();
     if let Some(gap) = problems.find(|it| it.policy == *name && it.impact == Impact::NobodyPaged) {
-        return format!("follow policy {name}, and {gap}");
+        return format!("follow policy {name}, and {}", problem_warning(&gap, zone).message);
     }
 
     let recipients = policy.steps[0].recipients.iter().map(|it| match it {

@@ -2,7 +2,7 @@
 
 use super::{Viewer, view};
 use crate::context::{OwnedCall, Result, SqlResult};
-use crate::paging::change::{Draft, change, describe_changes};
+use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::delivery::commands::contacts::require_account;
 use crate::paging::oncall::forecast::HORIZON;
@@ -11,16 +11,18 @@ use crate::paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shif
 use crate::paging::oncall::validate_name;
 use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
+use hubbub_shared::protocol::spec::{OFF, RotationSpec, Seconds, Spec};
+use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::Timestamp;
 use hubbub_shared::datetime::When;
 use hubbub_shared::duration::whole_months;
 use hubbub_shared::encoding::text::delivery::format_seconds;
-use hubbub_shared::encoding::text::oncall::{format_shift_length, unused_rotation};
+use hubbub_shared::encoding::text::oncall::{unused_rotation, unused_warnings};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::{MAX_POLICIES, MAX_ROTATION_ITEMS};
-use hubbub_shared::protocol::oncall::{DEFAULT_SHIFT_S, RotationReply, RotationsReply};
+use hubbub_shared::protocol::limits::{MAX_ALERT_TIME, MAX_POLICIES, MAX_ROTATION_ITEMS};
+use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::zone::ClientZone;
 use jiff::civil::Weekday;
@@ -30,6 +32,8 @@ use std::time::Duration;
 
 /// The time of day of a hand-over in a rotation without hours, in milliseconds since midnight.
 const DEFAULT_TIME_MS: i64 = 9 * 3_600_000;
+/// The default length of a shift, in seconds.
+const DEFAULT_SHIFT_S: u64 = 7 * 86_400;
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
 /// How long a rotation is paged alone if it is put first in the default policy, in seconds.
 const HEAD_START_S: u64 = 15 * 60;
@@ -59,25 +63,23 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let rotation = find_rotation(&changed.table, &name)?;
     let shifts = preview(rotation, changed.now).into_iter();
     let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now)?;
-    let mut warning = changed.warning;
+    let mut warnings = changed.warnings;
     if action == Some("cancel") && changed.value.is_empty() {
-        warning = Some(format!("rotation {name} has no such override"));
+        warnings.push(WarningCode::NoEffect.saying(format!("rotation {name} has no such override")));
     } else if changed.table.policies.user_of(&name).is_none() {
-        let mut text = unused_rotation(&rotation.name);
+        let mut warning = WarningCode::NoEffect.saying(unused_rotation(&rotation.name));
         if action == Some("set") {
-            text += &offer_default_policy(&changed.table, &rotation.name);
+            warning = warning.with_hint(offer_default_policy(&changed.table, &rotation.name));
         }
-        warning = Some(text);
+        warnings.push(warning);
     } else if action == Some("set") {
-        let mut warnings = Vec::from_iter(warning);
         warnings.extend(describe_leaver(rotation, &call.caller.zone, changed.now));
-        warning = lists::warning(&warnings);
     }
     Ok(Reply::Rotation(Box::new(RotationReply {
         rotation: viewer.rotation(rotation, shifts),
+        feedback: summarize_changes(&changed.value, is_dry_run).with(warnings),
         changes: changed.value,
         dry_run: is_dry_run,
-        warning,
     })))
 }
 
@@ -103,7 +105,9 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
             is_cut |= shifts.next().is_some();
         }
         let truncated = lists::truncate(&mut rotations, max_bytes) || is_cut;
+        let unused = unused_warnings(&rotations, &[]).into_iter();
         Ok(Reply::Rotations(RotationsReply {
+            feedback: Feedback::default().with(unused.map(|text| WarningCode::NoEffect.saying(text))),
             rotations,
             truncated,
         }))
@@ -119,22 +123,19 @@ pub(crate) fn find_rotation<'a>(table: &'a DeliveryTable, name: &str) -> Result<
 
 /// Returns a warning if the person on call has been removed from the rotation, and only finishes
 /// their shift.
-fn describe_leaver(rotation: &Rotation, zone: &ClientZone, now: Timestamp) -> Option<String> {
+fn describe_leaver(rotation: &Rotation, zone: &ClientZone, now: Timestamp) -> Option<Warning> {
     let (schedule, applies_at) = rotation.schedule();
     let person = rotation.scheduled_at(now).person?;
     if schedule.people.contains(person) || rotation.shift_at(now).person != Some(person) {
         return None;
     }
-    Some(format!(
-        "{} leaves the rotation, but stays on call until {}, unless you run: hubbub rotation \
-         override {} PERSON",
-        person.name,
-        zone.readable(applies_at),
-        rotation.name
-    ))
+    let (name, until) = (&person.name, zone.readable(applies_at));
+    let message = format!("{name} leaves the rotation, but stays on call until {until}");
+    let hint = format!("to end that now, run: hubbub rotation override {} PERSON", rotation.name);
+    Some(WarningCode::Remains.saying(message).with_hint(hint))
 }
 
-/// Returns a line with the command that puts a rotation before the steps of the default policy.
+/// Returns a hint with the command that puts a rotation before the steps of the default policy.
 fn offer_default_policy(table: &DeliveryTable, name: &str) -> String {
     let mut command = format!("hubbub policy set {DEFAULT_POLICY} --step rotation:{name}");
     let default = table.policies.get(DEFAULT_POLICY);
@@ -143,7 +144,7 @@ fn offer_default_policy(table: &DeliveryTable, name: &str) -> String {
         let recipients = Vec::from_iter(step.recipients.iter().map(ToString::to_string));
         command += &format!(" --step {delay}={}", recipients.join(","));
     }
-    format!("\nto use it in the default policy, run: {command}")
+    format!("to use it in the default policy, run: {command}")
 }
 
 /// Returns enough shifts from `now` to show everybody's turn in the latest schedule.
@@ -183,8 +184,9 @@ pub(super) fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Vec
         _ => old.map(|old| old.schedule().0),
     };
     let now = draft.now;
-    let schedule = parse_schedule(call, command, kept, now)?;
-    let start = parse_start(command, &schedule.zone, now)?;
+    let given = RotationSpec::default().patched(command)?;
+    let schedule = parse_schedule(call, command, &given, kept, now)?;
+    let start = parse_start(command, &given, &schedule.zone, now)?;
 
     let (rotation, changes) = match old {
         None if draft.table.rotations.len() >= MAX_POLICIES => {
@@ -246,10 +248,13 @@ pub(super) fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<Vec
 fn parse_schedule(
     call: &OwnedCall,
     command: &Command<'_>,
+    given: &RotationSpec,
     old: Option<&RotationSchedule>,
     now: Timestamp,
 ) -> Result<RotationSchedule> {
-    let names = arguments::list(command, "people")?;
+    let kept = |argument| old.filter(|_| !command.has(argument));
+    let names = given.people.iter().flat_map(|text| text.split(','));
+    let names = Vec::from_iter(names.map(str::trim));
     let people = match old {
         Some(old) if names.is_empty() => old.people.clone(),
         _ if (1..=MAX_ROTATION_ITEMS).contains(&names.len()) => names
@@ -262,25 +267,19 @@ fn parse_schedule(
             )));
         }
     };
-    let zone = match (command.text("tz")?, old) {
-        (Some(name), _) => Zone::get(Some(&name))?,
+    let zone = match (&given.tz, kept("tz")) {
+        (Some(name), _) => Zone::get(Some(name))?,
         (None, Some(old)) => old.zone.clone(),
         (None, None) => Zone::for_hours(&call.caller.zone)?,
     };
-    let every_s = arguments::seconds(command, "every", MIN_SHIFT)?.or(old.map(|old| old.every_s));
-    let every_s = every_s.unwrap_or(DEFAULT_SHIFT_S);
-    let hours = match command.text("hours")?.as_deref() {
-        None => old.and_then(|old| old.hours),
-        Some(arguments::OFF) => None,
-        Some(text) => Some(Hours::parse(text)?),
-    };
-    let time_ms = hours.map_or(DEFAULT_TIME_MS, |hours| hours.start_ms());
-    let from = match (command.word("from")?, old) {
+    let every_s = arguments::seconds_within("every", given.every, MIN_SHIFT..=MAX_ALERT_TIME)?;
+    let every_s = every_s.or(kept("every").map(|old| old.every_s)).unwrap_or(DEFAULT_SHIFT_S);
+    let hours = given.hours.as_deref().map(Hours::parse).transpose()?;
+    let hours = hours.or(kept("hours").and_then(|old| old.hours));
+    let from = match (&given.from, kept("from")) {
         (Some(text), _) => TimeSpec::new(text.parse()?, &zone, now)?,
         (None, Some(old)) => old.from,
-        // Monthly shifts begin on the first day of the month.
-        _ if whole_months(every_s).is_some() => TimeSpec::Daily(time_ms),
-        _ => TimeSpec::weekly(Weekday::Monday, time_ms),
+        (None, None) => default_hand_over(every_s, hours),
     };
     if let TimeSpec::Once(_) = from {
         check_repeatable(command, "from")?;
@@ -294,8 +293,30 @@ fn parse_schedule(
     })
 }
 
-fn parse_start(command: &Command<'_>, zone: &Zone, now: Timestamp) -> Result<Option<LocalTime>> {
-    let Some(text) = command.word("start")? else {
+fn default_hand_over(every_s: u64, hours: Option<Hours>) -> TimeSpec {
+    let time_ms = hours.map_or(DEFAULT_TIME_MS, |hours| hours.start_ms());
+    match whole_months(every_s) {
+        // Monthly shifts begin on the first day of the month.
+        Some(_) => TimeSpec::Daily(time_ms),
+        None => TimeSpec::weekly(Weekday::Monday, time_ms),
+    }
+}
+
+/// Returns the options of a rotation's latest schedule.
+pub(super) fn spec(rotation: &Rotation) -> RotationSpec {
+    let RotationSchedule { people, every_s, from, zone, hours } = rotation.schedule().0;
+    RotationSpec {
+        people: people.iter().map(|person| person.name.to_string()).collect(),
+        every: (*every_s != DEFAULT_SHIFT_S).then_some(Seconds(*every_s)),
+        from: (*from != default_hand_over(*every_s, *hours)).then(|| from.to_string()),
+        hours: hours.map(|hours| hours.to_string()),
+        tz: Some(zone.name().to_owned()),
+        start: Some(TimeSpec::Once(rotation.start()).to_string()),
+    }
+}
+
+fn parse_start(command: &Command<'_>, given: &RotationSpec, zone: &Zone, now: Timestamp) -> Result<Option<LocalTime>> {
+    let Some(text) = &given.start else {
         return Ok(None);
     };
     check_repeatable(command, "start")?;
@@ -320,10 +341,10 @@ fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {
     let names: Vec<_> = schedule.people.iter().map(|person| &*person.name).collect();
     [
         ("people", names.join(" ")),
-        ("every", format_shift_length(schedule.every_s)),
+        ("every", Seconds(schedule.every_s).to_string()),
         ("the hand-over", schedule.from.to_string()),
         ("tz", schedule.zone.name().to_owned()),
-        ("hours", hours.unwrap_or(arguments::OFF.to_owned())),
+        ("hours", hours.unwrap_or(OFF.to_owned())),
     ]
 }
 
@@ -351,17 +372,17 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
         ([name], _) => arguments::person(call, name)?,
         ([], Some(own)) => own.clone(),
         _ => {
-            let message = "name one person, as in rotation override ops dan for=2d";
+            let message = "an override needs one person";
             return Err(ProtocolError::bad_argument(message).into());
         }
     };
     let zone = or_zone_of(&rotation, arguments::zone(call)?);
     let keeps_hours = match command.text("hours")?.as_deref() {
         None => true,
-        Some(arguments::OFF) => false,
+        Some(OFF) => false,
         Some(_) => {
             let message =
-                "an override keeps the rotation's hours, or with hours=off covers all hours";
+                "an override keeps the rotation's hours, or covers all hours if they are off";
             return Err(ProtocolError::bad_argument(message).into());
         }
     };
