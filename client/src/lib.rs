@@ -84,7 +84,9 @@ pub use hubbub_shared::message::id::{Hlc, MessageId, Position};
 pub use hubbub_shared::message::{Headers, Seq, amendment, notification};
 pub use hubbub_shared::names::direct;
 pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
-pub use hubbub_shared::protocol::{conversation, delivery, feedback, oncall, people, reply, report};
+pub use hubbub_shared::protocol::{
+    conversation, delivery, feedback, oncall, people, reply, report,
+};
 pub use hubbub_shared::{Code, DenialReason, Fingerprint, ProtocolError};
 pub use options::Options;
 

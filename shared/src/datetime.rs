@@ -3,7 +3,7 @@
 use crate::names::quote;
 use crate::zone::to_zoned;
 use crate::{ProtocolError, Timestamp, clock, duration};
-use chrono::{DateTime, Datelike, Days, NaiveDateTime, TimeZone, Timelike};
+use chrono::{DateTime, Datelike, Days, TimeZone, Timelike};
 use jiff::ToSpan;
 use jiff::civil::{self, Date, Time, Weekday};
 use jiff::fmt::strtime;
@@ -386,34 +386,20 @@ pub fn format_relative<Tz: TimeZone>(time: &DateTime<Tz>, now: &DateTime<Tz>) ->
     }
 }
 
-/// Rewrites the UTC times in `text` in the local time zone, such as `4 Jan 09:00:30` for
-/// `2027-01-04T08:00:30.123Z`. The year is included unless it is the current one.
-pub fn localize(text: &str) -> String {
-    let now = clock::local();
-    let words: Vec<String> = text
-        .split(' ')
-        .map(|word| localize_word(word, &now).unwrap_or_else(|| word.to_owned()))
-        .collect();
-    words.join(" ")
+/// Formats a time in this machine's zone, such as `4 Jan 09:00:30`. The year is included unless it is
+/// the current one.
+pub fn format_local(at: Timestamp) -> String {
+    format_in(at, jiff::tz::TimeZone::system(), clock::timestamp())
 }
 
-/// Rewrites the UTC time at the start of `word`, if there is one, in the time zone of `now`.
-fn localize_word<Tz: TimeZone>(word: &str, now: &DateTime<Tz>) -> Option<String> {
-    let (utc, rest) = NaiveDateTime::parse_and_remainder(word, "%FT%T%.fZ")
-        .or_else(|_| NaiveDateTime::parse_and_remainder(word, "%FT%RZ"))
-        .ok()?;
-    // Leaves out the years at which adding the zone's offset could overflow.
-    if !(0..=9999).contains(&utc.year()) {
-        return None;
-    }
-
-    let local = now.timezone().from_utc_datetime(&utc).naive_local();
-    let format = if local.year() == now.year() {
+fn format_in(at: Timestamp, zone: jiff::tz::TimeZone, now: Timestamp) -> String {
+    let local = to_zoned(at, zone.clone());
+    let format = if local.year() == to_zoned(now, zone).year() {
         "%-d %b %T"
     } else {
         "%-d %b %Y %T"
     };
-    Some(format!("{}{rest}", local.format(format)))
+    local.strftime(format).to_string()
 }
 
 #[cfg(test)]
@@ -426,14 +412,15 @@ mod tests {
     }
 
     #[test]
-    fn utc_times_are_shown_in_the_local_zone() {
-        for (word, expected) in [
-            ("2026-12-17T23:15:30.123Z", Some("18 Dec 00:15:30")),
-            ("2026-12-31T23:30Z;", Some("1 Jan 2027 00:30:00;")),
-            ("2026-12-17T09:00", None),
-            ("+262142-12-31T23:59Z", None),
+    fn local_times_have_a_year_unless_it_is_the_current_one() {
+        let time = |text| crate::Rfc3339::parse(text).expect("a time");
+        let berlin = jiff::tz::TimeZone::fixed(jiff::tz::offset(1));
+        for (utc, expected) in [
+            ("2026-12-17T23:15:30.123Z", "18 Dec 00:15:30"),
+            ("2026-12-31T23:30:00Z", "1 Jan 2027 00:30:00"),
         ] {
-            assert_eq!(localize_word(word, &now()).as_deref(), expected, "{word}");
+            let now = time("2026-12-17T19:15:30Z");
+            assert_eq!(format_in(time(utc), berlin.clone(), now), expected);
         }
     }
 

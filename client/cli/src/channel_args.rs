@@ -9,7 +9,7 @@ use clap::{Arg, ArgMatches, Command};
 use hubbub_client::reply::LookupReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::print_notice;
+use hubbub_console::output::print_warnings;
 use hubbub_shared::names::{is_topic, quote, token};
 use serde_json::json;
 use std::collections::HashMap;
@@ -200,10 +200,8 @@ fn select_hub(globals: &mut Globals, url: &str) -> Result<(), Failure> {
 async fn look_up(connection: &mut RetryingConnection, topic: &str) -> Result<String, Failure> {
     let client = connection.client.clone();
     let request = client.command("lookup", json!({ "name": topic }));
-    let LookupReply { channel, warning } = connection.drive(request).await?;
-    if let Some(warning) = warning {
-        print_notice(&format!("warning: {warning}"));
-    }
+    let LookupReply { channel, feedback } = connection.drive(request).await?;
+    print_warnings(&feedback);
 
     let first_level = topic.split('/').next().unwrap_or_default();
     let is_host = first_level.contains(['.', ':']) || first_level == "localhost";

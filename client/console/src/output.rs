@@ -4,11 +4,11 @@ use crate::ansi::plain_text;
 use crate::exit::Failure;
 use crate::render::missing_servers_warning;
 use crate::style::Style;
-use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::encoding::escape::{
     escape_text, is_printable_ascii, needs_escape, push_escaped,
 };
 use hubbub_shared::encoding::json;
+use hubbub_shared::protocol::feedback::Feedback;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::io::{self, BufWriter, StdoutLock, Write};

@@ -7,7 +7,7 @@ use crate::table::{Table, format_seconds, or_dash};
 use crate::units;
 use hubbub_client::conversation::NotifyLevel;
 use hubbub_client::{AlertFilter, Client, Event, Gap, Message};
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::alert_label;
@@ -331,7 +331,7 @@ pub fn clients(clients: &[ClientInfo]) -> Table<'_, ClientInfo> {
         .right("OUT", |client| count(client.messages_out))
         .left("CLOSED", |client| {
             match (&client.closed_at, &client.reason) {
-                (Some(at), Some(reason)) => format!("{} {reason}", localize(at)),
+                (Some(at), Some(reason)) => format!("{} {reason}", format_local(*at)),
                 _ => "open".to_owned(),
             }
         })

@@ -38,7 +38,7 @@ pub(crate) fn push_reply(
         Reply::Help(help) => *help = without_json_only(help.clone()),
         other => make_readable(other),
     }
-    text::push_ok_with(&reply, datetime::localize, out);
+    text::push_ok_with(&reply, datetime::format_local, out);
     Ok(())
 }
 

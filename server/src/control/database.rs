@@ -55,7 +55,7 @@ fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io
     )?;
     for (name, time) in [("oldest", report.oldest), ("newest", report.newest)] {
         if let Some(at) = time {
-            let at = datetime::localize(Rfc3339::new(at).as_str());
+            let at = datetime::format_local(at);
             writeln!(out, "{name}    {at}")?;
         }
     }

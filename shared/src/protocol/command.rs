@@ -9,7 +9,9 @@ use crate::protocol::access::SubjectKind;
 use crate::protocol::delivery::PROVIDER_KINDS;
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::reply::ReplyKind;
-use crate::protocol::spec::{ContactSpec, Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, Spec};
+use crate::protocol::spec::{
+    ContactSpec, Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, Spec,
+};
 use std::borrow::Cow;
 
 /// The syntax of a command argument.

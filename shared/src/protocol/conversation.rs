@@ -1,7 +1,9 @@
 //! The replies to the commands for conversations, and the changes that the hub announces to an
 //! account's devices.
 
+use crate::Timestamp;
 use crate::message::id::MessageId;
+use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use serde::{Deserialize, Serialize};
 
 /// The messages of a conversation that notify its reader.
@@ -118,10 +120,15 @@ pub enum ConversationChange {
         /// The reason for the silence; empty if none was given.
         reason: String,
         /// When it begins or began (RFC 3339).
-        since: String,
+        #[serde(with = "Rfc3339")]
+        since: Timestamp,
         /// When it ends (RFC 3339). Absent if it was lifted.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        until: Option<String>,
+        #[serde(
+            default,
+            skip_serializing_if = "Option::is_none",
+            with = "OptionalRfc3339"
+        )]
+        until: Option<Timestamp>,
     },
 }
 

@@ -1,11 +1,13 @@
 //! The replies to the commands for routes, providers, alerts, silences and monitors.
 
 use super::error::FaultySetting;
-use super::oncall::Obstacle;
 use super::feedback::Feedback;
+use super::oncall::Obstacle;
 use super::spec::{MonitorSpec, RouteSpec, SilenceSpec};
+use crate::Timestamp;
 use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
+use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -44,7 +46,8 @@ pub struct RouteInfo {
     #[serde(flatten)]
     pub status: TargetStatus,
     /// When the route was created (RFC 3339).
-    pub created_at: String,
+    #[serde(with = "Rfc3339")]
+    pub created_at: Timestamp,
 }
 
 /// The results of the deliveries of a route or a contact method.
@@ -59,17 +62,29 @@ pub struct TargetStatus {
     #[serde(default)]
     pub dropped: u64,
     /// When it last did (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_dropped_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub last_dropped_at: Option<Timestamp>,
     /// When the target last accepted a delivery (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_success_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub last_success_at: Option<Timestamp>,
     /// The most recent error, even if later deliveries succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// When the most recent error occurred (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_error_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub last_error_at: Option<Timestamp>,
 }
 
 /// The health of a route, a contact method or a provider.
@@ -154,8 +169,12 @@ pub struct ProviderInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// When that attempt was made (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checked_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub checked_at: Option<Timestamp>,
     /// The number of contact methods, routes and outside targets that rely on the provider.
     pub targets: u64,
 }
@@ -231,31 +250,52 @@ pub struct AlertInfo {
     /// Who opened the alert: an account, `the operator`, or the name of an anonymous client.
     pub opened_by: String,
     /// When the alert was opened (RFC 3339).
-    pub opened_at: String,
+    #[serde(with = "Rfc3339")]
+    pub opened_at: Timestamp,
     /// Who has last started the next step by hand, as in `opened_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub escalated_by: Option<String>,
     /// When that was (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub escalated_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub escalated_at: Option<Timestamp>,
     /// The author of the acknowledgment, as in `opened_by`, or the address that an e-mail was sent to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acked_by: Option<String>,
     /// When the alert was acknowledged (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acked_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub acked_at: Option<Timestamp>,
     /// When the acknowledgment expires and the alert reopens (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acked_until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub acked_until: Option<Timestamp>,
     /// The author of the resolution, as in `opened_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved_by: Option<String>,
     /// When the alert was resolved (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub resolved_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub resolved_at: Option<Timestamp>,
     /// When the silence that covers the alert's channel ends (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub silenced_until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub silenced_until: Option<Timestamp>,
     /// The author of that silence, as in `opened_by`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silenced_by: Option<String>,
@@ -266,8 +306,12 @@ pub struct AlertInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
     /// When the next page is due (RFC 3339), if one is planned.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next_page_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub next_page_at: Option<Timestamp>,
     /// Whether the alert is unresolved, and its policy has a step whose time has not come.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_escalate: bool,
@@ -306,10 +350,15 @@ pub struct AlertEvent {
     /// The author, as in an alert's `acked_by`, or `$hub` for the hub itself.
     pub by: String,
     /// When it happened (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// When an acknowledgment was to expire (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub until: Option<Timestamp>,
     /// The text of a note.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
@@ -345,7 +394,8 @@ pub struct SkipInfo {
     /// The cause.
     pub obstacle: Obstacle,
     /// When the recipient would have been paged (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
 }
 
 impl SkipInfo {
@@ -401,9 +451,11 @@ pub struct DeliveryInfo {
     /// How far the delivery has progressed.
     pub state: DeliveryState,
     /// When the notification was queued (RFC 3339).
-    pub queued_at: String,
+    #[serde(with = "Rfc3339")]
+    pub queued_at: Timestamp,
     /// When the state last changed (RFC 3339).
-    pub updated_at: String,
+    #[serde(with = "Rfc3339")]
+    pub updated_at: Timestamp,
     /// The number of completed attempts.
     pub attempts: u32,
     /// The error of the latest attempt. Only admins and the recipient see it.
@@ -510,9 +562,11 @@ pub struct SilenceInfo {
     /// The reason; empty if none was given.
     pub reason: String,
     /// When the silence began or, if it is planned, begins (RFC 3339).
-    pub since: String,
+    #[serde(with = "Rfc3339")]
+    pub since: Timestamp,
     /// When the silence ends (RFC 3339).
-    pub until: String,
+    #[serde(with = "Rfc3339")]
+    pub until: Timestamp,
     /// The weekly hours of a silence that recurs, such as `Sun 02:00-04:00`. `since` and `until` then
     /// refer to its current period, or else the next one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -521,8 +575,12 @@ pub struct SilenceInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tz: Option<String>,
     /// When the silence stops recurring (RFC 3339), if it does.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub recurs_until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub recurs_until: Option<Timestamp>,
     /// The options of a silence that recurs without an end, as `silence` takes them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<SilenceSpec>,
@@ -602,14 +660,23 @@ pub struct MonitorInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// When the last sign of life arrived (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_success_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub last_success_at: Option<Timestamp>,
     /// When the monitor opens an alert unless a message arrives (RFC 3339). Absent while it is
     /// down.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deadline: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub deadline: Option<Timestamp>,
     /// When the monitor was created (RFC 3339).
-    pub created_at: String,
+    #[serde(with = "Rfc3339")]
+    pub created_at: Timestamp,
     /// The latest runs, newest first. Present only if `monitors` names a single channel.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runs: Vec<RunInfo>,
@@ -665,7 +732,8 @@ pub struct ReadingInfo {
     /// The channel that it was published to.
     pub channel: String,
     /// When it arrived (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// Its text, cut to 1 KiB.
     pub data: String,
 }
@@ -702,7 +770,8 @@ impl FromStr for MonitorKind {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct RunInfo {
     /// When the run started (RFC 3339). If it reported no start, when it ended or else was due.
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// The outcome.
     pub status: RunStatus,
     /// How long it took, in milliseconds, if it reported both its start and its end.

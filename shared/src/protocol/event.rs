@@ -144,6 +144,11 @@ fn is_zero(attempt: &u32) -> bool {
 }
 
 impl Message {
+    /// Parses [`Message::at`], which stays text because most messages are only passed on.
+    pub fn time(&self) -> Option<crate::Timestamp> {
+        crate::Rfc3339::parse(&self.at)
+    }
+
     /// Copies a borrowed message. Returns `None` if its payload is invalid JSON.
     pub fn from_ref(message: &MessageRef<'_>) -> Option<Message> {
         Some(Message {

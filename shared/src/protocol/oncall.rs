@@ -4,6 +4,8 @@
 use super::delivery::{Conditions, TargetStatus};
 use super::feedback::Feedback;
 use super::spec::{ContactSpec, PolicySpec, RotationSpec};
+use crate::Timestamp;
+use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -37,7 +39,8 @@ pub struct ContactInfo {
     #[serde(flatten)]
     pub status: TargetStatus,
     /// When it was added (RFC 3339).
-    pub created_at: String,
+    #[serde(with = "Rfc3339")]
+    pub created_at: Timestamp,
 }
 
 /// The reply to `contact add` and `contact verify`.
@@ -102,8 +105,12 @@ pub struct RotationInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<RotationSpec>,
     /// When the fields above take effect (RFC 3339), if an edit is waiting for the next hand-over.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub applies_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub applies_at: Option<Timestamp>,
     /// The final shifts, with overrides, in the requested period. Nobody is on call between them.
     pub shifts: Vec<ShiftInfo>,
     /// The overrides that have not ended, oldest first.
@@ -120,9 +127,11 @@ pub struct ShiftInfo {
     /// The account.
     pub person: String,
     /// When the shift begins (RFC 3339).
-    pub start: String,
+    #[serde(with = "Rfc3339")]
+    pub start: Timestamp,
     /// When the shift ends (RFC 3339).
-    pub end: String,
+    #[serde(with = "Rfc3339")]
+    pub end: Timestamp,
     /// The types of the person's verified contact methods. Without any, the person cannot be paged.
     pub methods: Vec<String>,
     /// The id of the override that the shift comes from.
@@ -142,9 +151,11 @@ pub struct OverrideInfo {
     /// The account that is on call.
     pub person: String,
     /// When the override begins (RFC 3339).
-    pub start: String,
+    #[serde(with = "Rfc3339")]
+    pub start: Timestamp,
     /// When the override ends (RFC 3339).
-    pub end: String,
+    #[serde(with = "Rfc3339")]
+    pub end: Timestamp,
     /// Whether it leaves out the times that are outside the rotation's hours.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_hours: bool,
@@ -220,8 +231,12 @@ pub struct StepInfo {
     pub starts_s: u64,
     /// When the quiet hours end (RFC 3339), if an alert of this priority would wait for them. Unless
     /// an earlier step reaches somebody, the later steps wait too.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub waits_until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub waits_until: Option<Timestamp>,
     /// Whom the step would page. `admins` has one entry for each admin.
     pub recipients: Vec<RecipientInfo>,
 }
@@ -337,11 +352,19 @@ pub struct CoverageProblem {
     /// The consequence.
     pub impact: Impact,
     /// When the problem first begins (RFC 3339). Absent if it exists now.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub from: Option<Timestamp>,
     /// When it first ends (RFC 3339). Absent if it lasts beyond the two weeks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub until: Option<Timestamp>,
 }
 
 /// What follows when a recipient cannot be paged, from the mildest to the worst.
@@ -359,15 +382,15 @@ pub enum Impact {
 
 impl CoverageProblem {
     /// Returns one sentence, such as `policy ops pages nobody: ann has no contact method`.
-    /// `format_time` is given each RFC 3339 time, and `recipient` stands for the step's recipient.
-    pub fn describe(&self, recipient: &str, format_time: impl Fn(&str) -> String) -> String {
+    /// `format_time` is given each time, and `recipient` stands for the step's recipient.
+    pub fn describe(&self, recipient: &str, format_time: impl Fn(Timestamp) -> String) -> String {
         let CoverageProblem { policy, step, .. } = self;
         let mut text = match self.impact {
             Impact::RecipientSkipped => format!("step {step} of policy {policy} skips somebody"),
             Impact::StepSkipped => format!("step {step} of policy {policy} reaches nobody"),
             Impact::NobodyPaged => format!("policy {policy} pages nobody"),
         };
-        for (word, at) in [("from", &self.from), ("until", &self.until)] {
+        for (word, at) in [("from", self.from), ("until", self.until)] {
             if let Some(at) = at {
                 text += &format!(" {word} {}", format_time(at));
             }
@@ -383,8 +406,7 @@ impl CoverageProblem {
 impl fmt::Display for CoverageProblem {
     /// Writes the result of [`CoverageProblem::describe`], with times in UTC.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let to_minute = |at: &str| format!("{}Z", at.get(..16).unwrap_or(at));
-        f.write_str(&self.describe(&self.recipient, to_minute))
+        f.write_str(&self.describe(&self.recipient, |at| Rfc3339::new(at).to_string()))
     }
 }
 
@@ -431,7 +453,8 @@ pub struct PoliciesReply {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct OncallReply {
     /// The time that the reply describes (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// With a channel, the policy that its alert would follow, which is none if the priority is too
     /// low. Otherwise all policies.
     pub policies: Vec<PolicyInfo>,
@@ -442,8 +465,12 @@ pub struct OncallReply {
     /// match it.
     pub problems: Vec<CoverageProblem>,
     /// When the silence that covers the channel at that time ends (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub silenced_until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub silenced_until: Option<Timestamp>,
     /// Whether a list was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,

@@ -1,6 +1,8 @@
 //! The replies to the commands for people, invitations and private channels.
 
 use super::feedback::Feedback;
+use crate::Timestamp;
+use crate::rfc3339::Rfc3339;
 use serde::{Deserialize, Serialize};
 
 /// An account, as other users see it.
@@ -64,7 +66,8 @@ pub struct InviteInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
     /// When the invitation expires (RFC 3339).
-    pub expires_at: String,
+    #[serde(with = "Rfc3339")]
+    pub expires_at: Timestamp,
 }
 
 /// The reply to `invites`.

@@ -3,6 +3,7 @@
 //! The server serializes these types and the client library deserializes them.
 //! [`crate::encoding::text`] renders their text form.
 
+use crate::Timestamp;
 use crate::fingerprint::Fingerprint;
 use crate::message::headers::Headers;
 use crate::message::id::{MessageId, Seq};
@@ -24,6 +25,7 @@ use crate::protocol::people::{
 };
 use crate::protocol::report::ReportReply;
 use crate::protocol::security::{RecoveryCodesReply, RekeyReply, TotpSetupReply};
+use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -146,7 +148,9 @@ impl Reply {
             // `Done` fits any object, so it would hide a malformed reply of another kind.
             if kinds.len() > 1 && matches!(kind, ReplyKind::Done) {
                 let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(json)?;
-                if fields.keys().any(|key| !Done::FIELDS.contains(&key.as_str()))
+                if fields
+                    .keys()
+                    .any(|key| !Done::FIELDS.contains(&key.as_str()))
                 {
                     continue;
                 }
@@ -335,7 +339,8 @@ pub struct ClientInfo {
     /// The client's TCP port, or 0 if its address is hidden.
     pub port: u16,
     /// When the connection was opened (RFC 3339).
-    pub connected_at: String,
+    #[serde(with = "Rfc3339")]
+    pub connected_at: Timestamp,
     /// The duration of the connection, in seconds.
     pub duration_s: f64,
     /// The number of connections with this name, if `whois` found several. The other fields
@@ -355,8 +360,12 @@ pub struct ClientInfo {
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub client: Option<String>,
     /// When the connection was closed (RFC 3339).
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub closed_at: Option<String>,
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        default,
+        with = "OptionalRfc3339"
+    )]
+    pub closed_at: Option<Timestamp>,
     /// Why the connection was closed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub reason: Option<String>,
@@ -392,7 +401,8 @@ pub struct LookupReply {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ConnectedReply {
     /// When the connection was opened (RFC 3339).
-    pub connected_at: String,
+    #[serde(with = "Rfc3339")]
+    pub connected_at: Timestamp,
     /// The duration of the connection, in seconds.
     pub duration_s: f64,
 }
@@ -482,7 +492,8 @@ pub struct ChannelInfo {
     /// stored messages if that is greater. The count includes messages from before a restart.
     pub messages: u64,
     /// When the channel was created (RFC 3339).
-    pub created_at: String,
+    #[serde(with = "Rfc3339")]
+    pub created_at: Timestamp,
     /// Whether messages are committed to the database before they are acknowledged.
     #[serde(default)]
     pub durable: bool,
@@ -532,7 +543,8 @@ pub struct TopicReply {
     /// The name of the client that set the description.
     pub set_by: Option<String>,
     /// When the description was set (RFC 3339).
-    pub set_at: Option<String>,
+    #[serde(with = "OptionalRfc3339")]
+    pub set_at: Option<Timestamp>,
 }
 
 /// The reply to `subscribe` and `unsubscribe`.
@@ -650,7 +662,8 @@ pub struct ScheduleReply {
     /// The schedule's id, for use with `cancel`.
     pub id: MessageId,
     /// When the message is due (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// Whether the message would be lost on restart, because the server runs with `--store memory`.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub in_memory: bool,
@@ -666,7 +679,8 @@ pub struct ScheduleInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// When the message is due (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// The destination channel.
     pub channel: String,
     /// The publisher's account, or its name if it has none.
@@ -680,7 +694,8 @@ pub struct ScheduleInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
     /// When the message was scheduled (RFC 3339).
-    pub created_at: String,
+    #[serde(with = "Rfc3339")]
+    pub created_at: Timestamp,
     /// The server that produced this listing. The message may be published by any server.
     pub server: String,
 }
@@ -708,10 +723,15 @@ pub struct RetainedInfo {
     /// The size of the payload, in bytes.
     pub bytes: u64,
     /// When the message was published (RFC 3339).
-    pub at: String,
+    #[serde(with = "Rfc3339")]
+    pub at: Timestamp,
     /// When the message expires (RFC 3339).
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub expires_at: Option<String>,
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        default,
+        with = "OptionalRfc3339"
+    )]
+    pub expires_at: Option<Timestamp>,
     /// The payload, as in a message event. In the reply for a pattern, only short text payloads are
     /// included.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -747,8 +767,12 @@ pub struct SessionInfo {
     /// The number of queued messages.
     pub queued: u64,
     /// When the session expires (RFC 3339). Absent while the client is connected.
-    #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub expires_at: Option<String>,
+    #[serde(
+        skip_serializing_if = "Option::is_none",
+        default,
+        with = "OptionalRfc3339"
+    )]
+    pub expires_at: Option<Timestamp>,
 }
 
 /// The reply to `sessions`.
@@ -906,17 +930,29 @@ pub struct TokenInfo {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub current: bool,
     /// When the token was created (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub created_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub created_at: Option<Timestamp>,
     /// The rules that restrict the token to a subset of its account's permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restrictions: Option<Vec<Rule>>,
     /// When the token expires (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expires_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub expires_at: Option<Timestamp>,
     /// When the token was last used (RFC 3339), accurate to about a minute.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub used_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub used_at: Option<Timestamp>,
     /// The IP address from which the token was last used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_from: Option<String>,
@@ -956,8 +992,12 @@ pub struct BanInfo {
     /// The banned account or IP address.
     pub target: String,
     /// When the ban expires (RFC 3339).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub until: Option<Timestamp>,
     /// The reason sent to rejected clients.
     pub reason: String,
     /// The account that set the ban. Absent for the operator, and hidden from non-admins.
@@ -1008,8 +1048,12 @@ pub struct TokenReply {
     pub restrictions: Option<Vec<Rule>>,
     /// When the token expires (RFC 3339). This is earlier than requested if the token that created
     /// it expires first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expires_at: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub expires_at: Option<Timestamp>,
     /// Warns of what the token cannot do although its rules name it.
     #[serde(flatten)]
     pub feedback: Feedback,
@@ -1030,7 +1074,8 @@ pub struct PongReply {
     /// Always true.
     pub pong: bool,
     /// The server's current time (RFC 3339).
-    pub server_time: String,
+    #[serde(with = "Rfc3339")]
+    pub server_time: Timestamp,
 }
 
 /// The reply to `stats`: the gauges and counters of one server. Counters reset on restart.

@@ -1,6 +1,8 @@
 //! The reply to `report`: the alerts and pages of a period, by escalation policy.
 
 use super::feedback::Feedback;
+use crate::Timestamp;
+use crate::rfc3339::OptionalRfc3339;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,8 +20,12 @@ pub struct ReportReply {
     pub policies: Vec<PolicyReport>,
     /// The time before which alerts and pages of the period may be missing (RFC 3339), because a
     /// sender has had too many, or the hub did not record them yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub incomplete_before: Option<String>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub incomplete_before: Option<Timestamp>,
     /// Whether the list of policies was truncated at a limit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub truncated: bool,

@@ -1,6 +1,8 @@
 //! The replies about second factors and the hub's keys.
 
 use super::feedback::Feedback;
+use crate::Timestamp;
+use crate::rfc3339::Rfc3339;
 use serde::{Deserialize, Serialize};
 
 /// The reply to `totp setup`. The hub stores nothing until `totp on`.
@@ -24,7 +26,8 @@ pub struct PasswordUse {
     /// Its protocol, such as `http` or `mqtt`.
     pub protocol: String,
     /// When it last logged in (RFC 3339), accurate to about a minute.
-    pub used_at: String,
+    #[serde(with = "Rfc3339")]
+    pub used_at: Timestamp,
 }
 
 /// The reply to `totp on`.

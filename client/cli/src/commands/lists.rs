@@ -2,18 +2,15 @@
 
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, ValueEnum};
-use hubbub_client::reply::{
-    ChannelsReply, ClientsReply, GroupsReply, RetryReply, ServersReply, ServicesReply,
-};
+use hubbub_client::reply::{ChannelsReply, ClientsReply, GroupsReply, ServersReply, ServicesReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, warn_missing_servers};
 use hubbub_console::render;
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::text::pluralize;
 use serde::Serialize;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -140,7 +137,7 @@ pub(crate) fn print_channels(list: &ChannelsReply, out: &mut Output) -> Result<(
             let note = if channel.durable { ", durable" } else { "" };
             format!("{}{note}", channel.retention)
         })
-        .left("CREATED", |channel| localize(&channel.created_at))
+        .left("CREATED", |channel| format_local(channel.created_at))
         .left("TOPIC", |channel| &channel.topic);
     print_list(out, &table, "no channels", list.truncated, &list.missing)
 }

@@ -4,6 +4,7 @@ use hubbub_client::reply::PongReply;
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
 use hubbub_console::ping::PingArgs;
+use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 
@@ -15,7 +16,7 @@ pub(crate) async fn run(globals: &Globals, args: &PingArgs) -> Result<(), Failur
         let pong: PongReply = client.command("ping", ()).await?;
         Ok((
             escape_text(&server),
-            json!({ "server": server, "server_time": pong.server_time }),
+            json!({ "server": server, "server_time": Rfc3339::new(pong.server_time).as_str() }),
         ))
     };
     args.measure(globals.json, ping).await?;

@@ -5,13 +5,13 @@
 use crate::commands::runner::{Runner, TokenUse, joined};
 use crate::text_args::free_text;
 use clap::{Args, ValueEnum};
-use hubbub_client::reply::{ClientInfo, CreateReply, NameReply, StatsReply, TextReply, TopicReply};
+use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::print_notice;
 use hubbub_console::table::{format_seconds, key_values};
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde::Serialize;
@@ -54,14 +54,14 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, Option<String>)> {
         ("client_id", Some(info.client_id.clone())),
         ("ip", Some(info.ip.clone())),
         ("port", Some(info.port.to_string())),
-        ("connected_at", Some(localize(&info.connected_at))),
+        ("connected_at", Some(format_local(info.connected_at))),
         ("duration", Some(format_seconds(info.duration_s))),
         ("encoding", Some(info.encoding.clone())),
         ("channels", Some(quoted_list(&info.channels))),
         ("welcome", Some(info.welcome.clone().unwrap_or_default())),
         ("connections", connections),
         ("client", info.client.clone()),
-        ("closed_at", info.closed_at.as_deref().map(localize)),
+        ("closed_at", info.closed_at.map(format_local)),
         ("reason", info.reason.clone()),
         ("messages_in", info.messages_in.map(|n| n.to_string())),
         ("messages_out", info.messages_out.map(|n| n.to_string())),
@@ -185,8 +185,10 @@ pub(crate) async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Fail
     let params = json!({ "channel": args.channel, "topic": joined(&args.topic, " ") });
     let hub = Runner::connect(globals, TokenUse::User).await?;
     hub.print(Op::Topic, params, |reply: &TopicReply, out| {
-        let attribution = match (&reply.set_by, &reply.set_at) {
-            (Some(by), Some(at)) => escape_text(&format!("  (set by {by} on {})", localize(at))),
+        let attribution = match (&reply.set_by, reply.set_at) {
+            (Some(by), Some(at)) => {
+                escape_text(&format!("  (set by {by} on {})", format_local(at)))
+            }
             _ => String::new(),
         };
         match reply.topic.as_str() {

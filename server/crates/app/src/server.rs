@@ -110,7 +110,7 @@ pub(super) async fn ping(call: Arc<OwnedCall>) -> Result<Reply> {
     call.until(|client| !client.has_pipeline()).await?;
     Ok(Reply::Pong(PongReply {
         pong: true,
-        server_time: Now::read().rfc3339().to_string(),
+        server_time: Now::read().wall,
     }))
 }
 
@@ -170,5 +170,8 @@ pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
     );
     call.server.request_drain(timeout);
     let name = &call.server.cluster.name;
-    reply_done(format!("{name} is draining, within {} ms", timeout.as_millis()))
+    reply_done(format!(
+        "{name} is draining, within {} ms",
+        timeout.as_millis()
+    ))
 }

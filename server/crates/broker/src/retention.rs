@@ -4,9 +4,9 @@
 //! A rule assigns a retention to the channels that match a pattern: `alerts.>=30d`.
 
 use bytesize::{ByteSize, GB, GIB, KIB, MB, MIB};
-use hubbub_shared::encoding::text::oncall::format_shift_length;
 use hubbub_shared::names::{Pattern, quote};
 use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::protocol::spec::Seconds;
 use hubbub_shared::{Retention, duration};
 use std::time::Duration;
 
@@ -67,7 +67,7 @@ pub fn format(Retention { seconds, bytes }: Retention) -> String {
 
 /// Like [`format()`], but [`parse`] returns exactly the same retention.
 pub fn format_exact(Retention { seconds, bytes }: Retention) -> String {
-    let time = seconds.map_or("forever".into(), format_shift_length);
+    let time = seconds.map_or("forever".into(), |seconds| Seconds(seconds).to_string());
     let Some(bytes) = bytes else {
         return time;
     };

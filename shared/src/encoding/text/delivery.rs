@@ -7,8 +7,7 @@ use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, Conditions, DeliveryInfo, MonitorInfo, MonitorReply,
-    MonitorsReply, ProvidersReply, RouteReply, RoutesReply, SilencesReply,
-    TargetStatus, TestReply,
+    MonitorsReply, ProvidersReply, RouteReply, RoutesReply, SilencesReply, TargetStatus, TestReply,
 };
 use std::time::Duration;
 
@@ -34,8 +33,8 @@ pub(super) fn status_fields(
         "{} waiting={}{}{}{}",
         conditions.trim_end(),
         status.waiting,
-        rows.time_field("success", status.last_success_at.as_ref()),
-        rows.time_field("error", status.last_error_at.as_ref()),
+        rows.time_field("success", status.last_success_at),
+        rows.time_field("error", status.last_error_at),
         remark(status.last_error.as_deref().unwrap_or_default())
     )
 }
@@ -114,7 +113,7 @@ pub(super) fn providers(list: &ProvidersReply, rows: &mut RowWriter<'_>) -> Stri
             provider.targets,
             field("user", provider.user.as_deref().map(quoted)),
             field("from", provider.from.as_deref().map(quoted)),
-            rows.time_field("checked", provider.checked_at.as_ref()),
+            rows.time_field("checked", provider.checked_at),
             remark(provider.last_error.as_deref().unwrap_or_default())
         ));
     }
@@ -152,7 +151,7 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
         alert.state,
         alert.id,
         alert.count,
-        rows.time_field("until", alert.acked_until.as_ref())
+        rows.time_field("until", alert.acked_until)
     ));
     rows.feedback(&reply.feedback)
 }
@@ -163,13 +162,13 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             field("count", Some(alert.count).filter(|count| *count > 1)),
             field("mine", (!alert.mine).then_some("no")),
             field("acked_by", alert.acked_by.as_ref()),
-            rows.time_field("acked_until", alert.acked_until.as_ref()),
+            rows.time_field("acked_until", alert.acked_until),
             field("resolved_by", alert.resolved_by.as_ref()),
-            rows.time_field("silenced_until", alert.silenced_until.as_ref()),
+            rows.time_field("silenced_until", alert.silenced_until),
             field("silenced_by", alert.silenced_by.as_ref()),
             field("paging", alert.paging),
             field("policy", alert.policy.as_ref()),
-            rows.time_field("next_page", alert.next_page_at.as_ref()),
+            rows.time_field("next_page", alert.next_page_at),
         ];
         rows.row(&format!(
             "{} {} {} id={} priority={} opened={}{}{}",
@@ -178,17 +177,17 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             alert.state,
             alert.id,
             alert.priority,
-            rows.time(&alert.opened_at),
+            rows.time(alert.opened_at),
             details.concat(),
             remark(&alert_summary(alert))
         ));
         for event in &alert.events {
             rows.row(&format!(
                 "  {} {} by={}{}{}",
-                rows.time(&event.at),
+                rows.time(event.at),
                 event.kind,
                 event.by,
-                rows.time_field("until", event.until.as_ref()),
+                rows.time_field("until", event.until),
                 remark(event.note.as_deref().unwrap_or_default())
             ));
         }
@@ -196,7 +195,7 @@ pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
             let reason = skip.obstacle.predicate(&skip.recipient);
             rows.row(&format!(
                 "  {} {}: {} {reason}",
-                rows.time(&skip.at),
+                rows.time(skip.at),
                 skip.label(),
                 skip.recipient
             ));
@@ -229,7 +228,7 @@ pub fn alerts_scope(list: &AlertsReply) -> &'static str {
 fn delivery_row(delivery: &DeliveryInfo, rows: &RowWriter<'_>) -> String {
     format!(
         "  {} {} {} destination={}{} {} attempts={}{}",
-        rows.time(&delivery.queued_at),
+        rows.time(delivery.queued_at),
         delivery.reason,
         delivery.kind,
         delivery.destination,
@@ -245,11 +244,11 @@ pub(super) fn silences(list: &SilencesReply, rows: &mut RowWriter<'_>) -> String
         rows.row(&format!(
             "{} since={} until={}{}{}{} by={}{}",
             quoted(&silence.channel),
-            rows.time(&silence.since),
-            rows.time(&silence.until),
+            rows.time(silence.since),
+            rows.time(silence.until),
             field("hours", silence.hours.as_deref().map(quoted)),
             field("tz", silence.tz.as_ref()),
-            rows.time_field("recurs_until", silence.recurs_until.as_ref()),
+            rows.time_field("recurs_until", silence.recurs_until),
             silence.by,
             remark(&silence.reason)
         ));
@@ -277,7 +276,7 @@ pub(super) fn monitors(list: &MonitorsReply, rows: &mut RowWriter<'_>) -> String
         }
         for run in &monitor.runs {
             let duration = field("duration", run.duration_ms.map(format_millis));
-            let at = rows.time(&run.at);
+            let at = rows.time(run.at);
             rows.row(&format!("run {at} {}{duration}", run.status));
         }
     }
@@ -302,8 +301,8 @@ fn monitor_row(monitor: &MonitorInfo, rows: &RowWriter<'_>) -> String {
         conditions_field(monitor, "warn", true),
         field("for", monitor.for_s.map(format_seconds)),
         field("devices", monitor.device_count),
-        rows.time_field("success", monitor.last_success_at.as_ref()),
-        rows.time_field("deadline", monitor.deadline.as_ref()),
+        rows.time_field("success", monitor.last_success_at),
+        rows.time_field("deadline", monitor.deadline),
         field("problem", monitor.problem.as_deref().map(quoted)),
     ];
     format!(

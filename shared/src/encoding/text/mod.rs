@@ -26,6 +26,7 @@ use crate::protocol::event::Message;
 use crate::protocol::reply::{
     AccessReply, ClientInfo, CommandHelp, HelpReply, HistoryReply, Reply, SearchReply,
 };
+use crate::{Rfc3339, Timestamp};
 use std::borrow::Cow;
 use std::fmt::NumBuffer;
 
@@ -400,7 +401,7 @@ fn help_rows(help: &HelpReply, rows: &mut RowWriter<'_>) -> String {
 
 fn history_rows(history: &HistoryReply, rows: &mut RowWriter<'_>) -> String {
     for message in &history.messages {
-        rows.row(&message_row(message, &rows.time(&message.at)));
+        rows.row(&message_row(message, &rows.time_of(message)));
     }
     let mut summary = pluralize(history.messages.len(), "message");
     if let Some(id) = history.older {
@@ -414,7 +415,7 @@ fn history_rows(history: &HistoryReply, rows: &mut RowWriter<'_>) -> String {
 fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
     for message in &found.messages {
         let id = message.id.unwrap_or_default();
-        let row = message_row(message, &rows.time(&message.at));
+        let row = message_row(message, &rows.time_of(message));
         rows.row(&format!("{id} {row}"));
     }
     let mut summary = pluralize(found.messages.len(), "message");
@@ -457,13 +458,12 @@ pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
 
 /// Appends a successful reply: any rows, followed by the `ok` line.
 pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
-    push_ok_with(reply, str::to_owned, out);
+    push_ok_with(reply, |at| Rfc3339::new(at).to_string(), out);
 }
 
-/// Appends a successful reply like [`push_ok`], but passes each time, and each sentence of the hub
-/// that may contain times, through `format_times`.
-pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut Vec<u8>) {
-    let mut rows = RowWriter { out, format_times };
+/// Appends a successful reply like [`push_ok`], but formats each time with `format_time`.
+pub fn push_ok_with(reply: &Reply, format_time: fn(Timestamp) -> String, out: &mut Vec<u8>) {
+    let mut rows = RowWriter { out, format_time };
     let summary = match reply {
         Reply::Help(help) => help_rows(help, &mut rows),
         Reply::Hello(hello) => format!("hello {}", hello.name),
@@ -479,7 +479,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Connected(connected) => {
             rows.row(&format!(
                 "connected_at: {} ({:.1} s)",
-                rows.time(&connected.connected_at),
+                rows.time(connected.connected_at),
                 connected.duration_s
             ));
             "connected".into()
@@ -576,13 +576,13 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Schedule(schedule) => {
             let warning = "; it will be lost if this server restarts";
             let warning = text_if(schedule.in_memory, warning);
-            let at = rows.time(&schedule.at);
+            let at = rows.time(schedule.at);
             format!("scheduled {} for {at}{warning}", schedule.id)
         }
         Reply::Schedules(list) => {
             for schedule in &list.schedules {
                 let text = content(&schedule.headers, schedule.data.get());
-                let at = rows.time(&schedule.at);
+                let at = rows.time(schedule.at);
                 let key = field("key", schedule.key.as_ref());
                 rows.row(&format!(
                     "{} {at}{key} [{}] {}: {text}",
@@ -593,13 +593,10 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         }
         Reply::Retained(list) => {
             for retained in &list.retained {
-                let expiry = prefixed(
-                    ", expires ",
-                    retained.expires_at.as_ref().map(|at| rows.time(at)),
-                );
+                let expiry = prefixed(", expires ", retained.expires_at.map(|at| rows.time(at)));
                 rows.row(&format!(
                     "{} [{}] {}{expiry}",
-                    rows.time(&retained.at),
+                    rows.time(retained.at),
                     retained.channel,
                     pluralize(retained.bytes, "byte")
                 ));
@@ -608,12 +605,9 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         }
         Reply::Sessions(list) => {
             for session in &list.sessions {
-                let state = session
-                    .expires_at
-                    .as_ref()
-                    .map_or("connected".to_owned(), |at| {
-                        format!("expires {}", rows.time(at))
-                    });
+                let state = session.expires_at.map_or("connected".to_owned(), |at| {
+                    format!("expires {}", rows.time(at))
+                });
                 let subscriptions = pluralize(session.subscriptions, "subscription");
                 rows.row(&format!(
                     "{} {} {:?}: {subscriptions}, {} queued, {state}",
@@ -658,7 +652,7 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Decision(decision) => format!("not allowed: {}", decision.reason),
         Reply::Token(token) => {
             rows.feedback(&token.feedback);
-            let expiry = prefixed(" until ", token.expires_at.as_ref().map(|at| rows.time(at)));
+            let expiry = prefixed(" until ", token.expires_at.map(|at| rows.time(at)));
             format!(
                 "token {} of {}{expiry}: {}",
                 token.id, token.account, token.token
@@ -674,9 +668,9 @@ pub fn push_ok_with(reply: &Reply, format_times: fn(&str) -> String, out: &mut V
         Reply::Rekey(reply) => people::rekey(reply, &mut rows),
         Reply::Parse(reply) => serde_json::json!(reply).to_string(),
         Reply::Lookup(reply) => {
- rows.feedback(&reply.feedback);
- reply.channel.clone()
-}
+            rows.feedback(&reply.feedback);
+            reply.channel.clone()
+        }
         Reply::Text(reply) => reply.text.clone(),
         Reply::Pong(_) => "pong".into(),
         Reply::Stats(stats) => {
@@ -741,10 +735,10 @@ impl RowWriter<'_> {
                 .flatten()
                 .map(|rule| format!(" can={rule}"))
                 .collect::<String>();
-            let fields = self.time_field("expires", token.expires_at.as_ref())
+            let fields = self.time_field("expires", token.expires_at)
                 + &field("kind", Some(token.kind.as_str()))
-                + &self.time_field("created", token.created_at.as_ref())
-                + &self.time_field("used", token.used_at.as_ref())
+                + &self.time_field("created", token.created_at)
+                + &self.time_field("used", token.used_at)
                 + &field("from", token.used_from.as_ref())
                 + &field("by", token.by.as_ref());
             self.row(&format!(
@@ -762,8 +756,7 @@ impl RowWriter<'_> {
             self.warning(rule.warning.as_deref());
         }
         for ban in &list.bans {
-            let fields =
-                self.time_field("until", ban.until.as_ref()) + &field("by", ban.by.as_ref());
+            let fields = self.time_field("until", ban.until) + &field("by", ban.by.as_ref());
             self.row(&format!("ban {}{fields} {}", ban.target, ban.reason));
         }
     }
@@ -819,7 +812,7 @@ impl RowWriter<'_> {
         self.row(&format!("port: {}", info.port));
         self.row(&format!(
             "connected_at: {} ({:.1} s)",
-            self.time(&info.connected_at),
+            self.time(info.connected_at),
             info.duration_s
         ));
         if let Some(connections) = info.connections {

@@ -166,12 +166,12 @@ pub(super) fn rotations(list: &RotationsReply, rows: &mut RowWriter<'_>) -> Stri
 }
 
 fn rotation_rows(rotation: &RotationInfo, rows: &mut RowWriter<'_>) {
-    let applies = rows.time_field("applies", rotation.applies_at.as_ref());
+    let applies = rows.time_field("applies", rotation.applies_at);
     rows.row(&(rotation_heading(rotation) + &applies));
     for shift in &rotation.shifts {
         let methods = reached_by(shift);
         let origin = field("override", shift.override_id);
-        let (start, end) = (rows.time(&shift.start), rows.time(&shift.end));
+        let (start, end) = (rows.time(shift.start), rows.time(shift.end));
         rows.row(&format!(
             "  {start} to {end} {} {methods}{origin}",
             shift.person
@@ -216,13 +216,16 @@ pub(super) fn oncall(reply: &OncallReply, rows: &mut RowWriter<'_>) -> String {
     if reply.policies.is_empty() {
         rows.row("no policy pages for this priority");
     }
-    if let Some(until) = &reply.silenced_until {
+    if let Some(until) = reply.silenced_until {
+        let until = rows.time(until);
         rows.warning(Some(&format!("the channel is silenced until {until}")));
     }
     let mut problems = unused_warnings(&reply.rotations, &reply.policies);
-    problems.extend(reply.problems.iter().map(ToString::to_string));
+    for problem in &reply.problems {
+        problems.push(problem.describe(&problem.recipient, rows.format_time));
+    }
     for problem in &problems {
-        rows.row(&format!("problem: {}", rows.time(problem)));
+        rows.row(&format!("problem: {problem}"));
     }
     let problems = pluralize(problems.len(), "problem");
     with_omission_notes(

@@ -27,7 +27,7 @@ pub(super) fn invite(invite: &InviteInfo, rows: &mut RowWriter<'_>) -> String {
     format!(
         "invitation {} expires {}",
         invite.id,
-        rows.time(&invite.expires_at)
+        rows.time(invite.expires_at)
     )
 }
 
@@ -46,7 +46,7 @@ pub(super) fn invites(list: &InvitesReply, rows: &mut RowWriter<'_>) -> String {
             invite.id,
             invite.uses,
             invite.max_uses,
-            rows.time(&invite.expires_at),
+            rows.time(invite.expires_at),
             invite.label
         );
         rows.row(&format!("{}: {}", row.trim_end(), invitation_link(invite)));
@@ -63,7 +63,7 @@ pub(super) fn qr(code: &QrReply, rows: &mut RowWriter<'_>) -> String {
 
 pub(super) fn totp_setup(setup: &TotpSetupReply, rows: &mut RowWriter<'_>) -> String {
     for it in &setup.password_uses {
-        let used_at = rows.time(&it.used_at);
+        let used_at = rows.time(it.used_at);
         rows.row(&format!(
             "will need a token: {} from {}, last used {used_at}",
             it.protocol, it.address

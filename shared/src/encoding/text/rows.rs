@@ -1,6 +1,8 @@
 //! The building blocks of text replies: rows, counts and quoted names.
 
+use crate::Timestamp;
 use crate::encoding::escape::push_escaped;
+use crate::protocol::event::Message;
 use crate::protocol::feedback::Feedback;
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -18,7 +20,10 @@ pub fn quoted(name: &str) -> Cow<'_, str> {
 
 /// Quotes a name for a POSIX shell if it needs that, for a command in a hint.
 pub fn shell_word(name: &str) -> Cow<'_, str> {
-    if name.chars().all(|c| c.is_alphanumeric() || "._-/:@+,=%".contains(c)) {
+    if name
+        .chars()
+        .all(|c| c.is_alphanumeric() || "._-/:@+,=%".contains(c))
+    {
         name.into()
     } else {
         format!("'{}'", name.replace('\'', r"'\''")).into()
@@ -28,17 +33,24 @@ pub fn shell_word(name: &str) -> Cow<'_, str> {
 /// Writes the indented rows that precede an `ok` line.
 pub(super) struct RowWriter<'a> {
     pub out: &'a mut Vec<u8>,
-    pub format_times: fn(&str) -> String,
+    pub format_time: fn(Timestamp) -> String,
 }
 
 impl RowWriter<'_> {
     /// Formats a time for the reader of the reply.
-    pub(super) fn time(&self, text: &str) -> String {
-        (self.format_times)(text)
+    pub(super) fn time(&self, at: Timestamp) -> String {
+        (self.format_time)(at)
+    }
+
+    /// Formats the time of a message.
+    pub(super) fn time_of(&self, message: &Message) -> String {
+        message
+            .time()
+            .map_or_else(|| message.at.clone(), self.format_time)
     }
 
     /// Returns ` NAME=TIME`, or an empty string if there is no time.
-    pub(super) fn time_field(&self, name: &str, time: Option<&String>) -> String {
+    pub(super) fn time_field(&self, name: &str, time: Option<Timestamp>) -> String {
         field(name, time.map(|time| self.time(time)))
     }
 

@@ -12,7 +12,9 @@ mod paging;
 mod value;
 
 pub use self::key::{Key, Shape};
-pub use self::paging::{ContactSpec, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, split_step};
+pub use self::paging::{
+    ContactSpec, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, split_step,
+};
 pub use self::value::{OFF, Priority, Seconds};
 
 use crate::protocol::command::Command;

@@ -71,7 +71,9 @@ fn secrets_stay_with_their_host(world: &World) {
     assert_eq!(f.monitor("api")["spec"]["insecure"], true);
 
     let elsewhere = new.replace("127.0.0.1", "localhost");
-    let reply = f.run(&format!("monitor add api probe={elsewhere} dry_run=validate"));
+    let reply = f.run(&format!(
+        "monitor add api probe={elsewhere} dry_run=validate"
+    ));
     let spec = json!({ "probe": elsewhere, "every": "30s" });
     assert_eq!(reply["monitor"]["spec"], spec);
     let summary = reply["summary"].to_string();

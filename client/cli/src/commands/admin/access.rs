@@ -10,6 +10,7 @@ use hubbub_console::output::print_result;
 use hubbub_console::style::Style;
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::quoted_list;
 use serde_json::json;
@@ -117,7 +118,7 @@ fn render_access(reply: &AccessReply, style: Style) -> String {
         .left("NOTE", |row| &row[4]);
     let bans = Table::new(&reply.bans)
         .left("BANNED", |ban| &ban.target)
-        .left("UNTIL", |ban| time_or(&ban.until, "permanent"))
+        .left("UNTIL", |ban| time_or(ban.until, "permanent"))
         .left("BY", |ban| ban.by.as_deref().unwrap_or(""))
         .left("REASON", |ban| &ban.reason);
 
@@ -153,15 +154,15 @@ fn token_table(tokens: &[TokenInfo]) -> Table<'_, TokenInfo> {
             quoted_list(&rules.collect::<Vec<_>>())
         })
         .left("BY", |token| token.by.as_deref().unwrap_or(""))
-        .left("CREATED", |token| time_or(&token.created_at, ""))
-        .left("LAST USED", |token| time_or(&token.used_at, "never"))
+        .left("CREATED", |token| time_or(token.created_at, ""))
+        .left("LAST USED", |token| time_or(token.used_at, "never"))
         .left("FROM", |token| token.used_from.as_deref().unwrap_or(""))
-        .left("EXPIRES", |token| time_or(&token.expires_at, "never"))
+        .left("EXPIRES", |token| time_or(token.expires_at, "never"))
         .left("NOTE", |token| token.warning.as_deref().unwrap_or(""))
 }
 
-fn time_or(at: &Option<String>, default: &str) -> String {
-    at.as_deref().map_or(default.to_owned(), format_timestamp)
+fn time_or(at: Option<Timestamp>, default: &str) -> String {
+    at.map_or(default.to_owned(), format_timestamp)
 }
 
 /// Runs `hubbub account list`.

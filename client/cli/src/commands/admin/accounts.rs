@@ -8,11 +8,10 @@ use clap::{Args, Subcommand};
 use hubbub_client::reply::{AccessReply, Done, TokenReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{print_notice, print_result, print_feedback};
+use hubbub_console::output::{print_feedback, print_notice, print_result};
 use hubbub_console::{credentials, prompt};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::protocol::access::{Access, TOKEN_PREFIX, describe_change, may_be_secret};
 use serde_json::json;
 
 /// Manage accounts
@@ -358,7 +357,7 @@ pub(crate) async fn token(globals: &Globals, command: TokenCommand) -> Result<()
              HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
             reply.id
         ));
-        if let Some(at) = &reply.expires_at {
+        if let Some(at) = reply.expires_at {
             print_notice(&format!("the token expires {}", format_timestamp(at)));
         }
         Ok(())

@@ -10,7 +10,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, raw_payload};
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -72,9 +72,9 @@ fn print_retained(list: &RetainedReply, out: &mut Output) -> Result<(), Failure>
     let table = Table::new(&list.retained)
         .left("CHANNEL", |message| &message.channel)
         .right("BYTES", |message| message.bytes)
-        .left("PUBLISHED", |message| localize(&message.at))
+        .left("PUBLISHED", |message| format_local(message.at))
         .left("EXPIRES", |message| {
-            or_dash(message.expires_at.as_deref().map(localize))
+            or_dash(message.expires_at.map(format_local))
         })
         .left("VALUE", |message| match &message.data {
             None => "(not shown)".to_owned(),
@@ -92,7 +92,9 @@ fn print_sessions(list: &SessionsReply, out: &mut Output) -> Result<(), Failure>
         .right("SUBSCRIPTIONS", |session| session.subscriptions)
         .right("QUEUED", |session| session.queued)
         .left("EXPIRES", |session| {
-            localize(session.expires_at.as_deref().unwrap_or("connected"))
+            session
+                .expires_at
+                .map_or("connected".to_owned(), format_local)
         });
     print_list(out, &table, "no persistent sessions", list.truncated, &[])
 }

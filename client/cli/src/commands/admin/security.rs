@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use hubbub_client::Error;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice, print_result, print_feedback};
+use hubbub_console::output::{Output, print_feedback, print_notice, print_result};
 use hubbub_console::prompt;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
@@ -71,7 +71,7 @@ async fn turn_on(globals: &Globals) -> Result<(), Failure> {
              {}, last used {}",
             escape_text(&it.protocol),
             escape_text(&it.address),
-            format_timestamp(&it.used_at)
+            format_timestamp(it.used_at)
         ));
     }
     if stderr().is_terminal()
@@ -139,8 +139,8 @@ pub(crate) async fn rekey(globals: &Globals, args: RekeyArgs) -> Result<(), Fail
 
     let preview: RekeyReply = hub.call(Op::Rekey, json!({ "dry_run": true })).await?;
     print_result(globals.json, &preview, |out| {
- print_feedback(out, &preview.feedback, |out| print_rekey(&preview, out))
-})?;
+        print_feedback(out, &preview.feedback, |out| print_rekey(&preview, out))
+    })?;
     if !stdin().is_terminal() || prompt::read_text("Type yes to replace the keys")?.trim() != "yes"
     {
         return Err(Failure::usage(

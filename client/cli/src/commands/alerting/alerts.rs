@@ -1,31 +1,30 @@
 //! `hubbub alerts`: lists, shows, acknowledges and resolves alerts.
 
-use super::priority_name;
 use super::report::{self, ReportArgs};
 use super::selection::{Selection, unreadable};
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse};
-use chrono::DateTime;
 use clap::{Args, Subcommand};
-use hubbub_shared::protocol::spec::Priority;
-use hubbub_console::output::print_feedback;
 use hubbub_client::delivery::{AlertInfo, AlertReply, AlertsReply, DeliveryReason, PagingStatus};
 use hubbub_client::{AlertFilter, Client, Error};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::print_feedback;
 use hubbub_console::output::{print_error, print_notice, print_result};
 use hubbub_console::render;
 use hubbub_console::style::Style;
 use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::Timestamp;
+use hubbub_shared::datetime::format_local;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::delivery::{alert_summary, alerts_scope};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::{display_name, validate_channel_name};
+use hubbub_shared::protocol::spec::Priority;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -275,7 +274,7 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
         .left("PRIORITY", |alert| Priority(alert.priority).to_string())
         .right("COUNT", |alert| alert.count)
         .right("ID", |alert| alert.id)
-        .left("OPENED", |alert| format_timestamp(&alert.opened_at))
+        .left("OPENED", |alert| format_timestamp(alert.opened_at))
         .left("TEXT", text_cell);
     print_result(globals.json, &list, |out| {
         let empty_notice = format!("{empty_notice}{}", alerts_scope(&list));
@@ -359,13 +358,13 @@ fn only_key(channel: &str, unresolved: &AlertsReply) -> Result<String, Failure> 
 }
 
 fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
-    let event = |at: &Option<String>, by: &Option<String>| {
-        let at = format_timestamp(at.as_ref()?);
+    let event = |at: Option<Timestamp>, by: &Option<String>| {
+        let at = format_timestamp(at?);
         Some(format!("{at} by {}", display_name(by.as_ref()?)))
     };
-    let opened_at = format_timestamp(&alert.opened_at);
+    let opened_at = format_timestamp(alert.opened_at);
     let opened = format!("{opened_at} by {}", display_name(&alert.opened_by));
-    let time = |at: &Option<String>| at.as_deref().map(format_timestamp);
+    let time = |at: Option<Timestamp>| at.map(format_timestamp);
     let notification = Notification::from_headers(&alert.headers);
     let mut links = render::links(&notification);
     if let Some(file) = &notification.attachment {
@@ -385,15 +384,15 @@ fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
         ("priority", Some(Priority(alert.priority).to_string())),
         ("count", Some(alert.count.to_string())),
         ("opened", Some(opened)),
-        ("escalated", event(&alert.escalated_at, &alert.escalated_by)),
-        ("acked", event(&alert.acked_at, &alert.acked_by)),
-        ("reopens", time(&alert.acked_until)),
-        ("resolved", event(&alert.resolved_at, &alert.resolved_by)),
+        ("escalated", event(alert.escalated_at, &alert.escalated_by)),
+        ("acked", event(alert.acked_at, &alert.acked_by)),
+        ("reopens", time(alert.acked_until)),
+        ("resolved", event(alert.resolved_at, &alert.resolved_by)),
         ("silenced by", alert.silenced_by.clone()),
-        ("silence ends", time(&alert.silenced_until)),
+        ("silence ends", time(alert.silenced_until)),
         ("policy", alert.policy.clone()),
         ("paging", alert.paging.map(|status| status.to_string())),
-        ("next page", time(&alert.next_page_at)),
+        ("next page", time(alert.next_page_at)),
     ];
     details.extend(links.into_iter().map(|link| ("link", Some(link))));
     details
@@ -401,7 +400,7 @@ fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
 
 /// A change of an alert, a note or a notification about it, or a recipient that was skipped.
 struct TimelineRow<'a> {
-    at: &'a str,
+    at: Timestamp,
     reason: String,
     policy: Option<&'a str>,
     who: String,
@@ -410,10 +409,10 @@ struct TimelineRow<'a> {
 
 fn timeline(alert: &AlertInfo, style: Style) -> String {
     let events = alert.events.iter().map(|event| {
-        let until = event.until.as_deref().map(localize);
+        let until = event.until.map(format_local);
         let detail = until.map(|until| format!("until {until}"));
         TimelineRow {
-            at: &event.at,
+            at: event.at,
             reason: event.kind.to_string(),
             policy: None,
             who: display_name(&event.by).to_owned(),
@@ -421,14 +420,14 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         }
     });
     let skipped = alert.skipped.iter().map(|skip| TimelineRow {
-        at: &skip.at,
+        at: skip.at,
         reason: skip.label().to_owned(),
         policy: None,
         who: skip.recipient.clone(),
         detail: skip.obstacle.predicate(&skip.recipient).to_owned(),
     });
     let sent = alert.deliveries.iter().map(|delivery| {
-        let mut outcome = format!("{} {}", delivery.state, localize(&delivery.updated_at));
+        let mut outcome = format!("{} {}", delivery.state, format_local(delivery.updated_at));
         if delivery.attempts > 1 {
             outcome += &format!(" after {} attempts", delivery.attempts);
         }
@@ -437,7 +436,7 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
         }
         let target = format!("{} {}", delivery.kind, delivery.destination);
         TimelineRow {
-            at: &delivery.queued_at,
+            at: delivery.queued_at,
             reason: match delivery.reason {
                 DeliveryReason::Opened if delivery.policy.is_some() => "page".to_owned(),
                 DeliveryReason::Opened => "forward".to_owned(),
@@ -456,11 +455,11 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
     // The sort is stable, so a change and a skipped recipient are listed before a page that was sent
     // at the same time.
     let mut rows: Vec<_> = events.chain(skipped).chain(sent).collect();
-    rows.sort_by_key(|row| DateTime::parse_from_rfc3339(row.at).ok());
+    rows.sort_by_key(|row| row.at);
 
     // Deliveries can be seconds apart, so relative times would be too coarse.
     Table::new(&rows)
-        .left("TIME", |row| localize(row.at))
+        .left("TIME", |row| format_local(row.at))
         .left("EVENT", |row| &row.reason)
         .left("POLICY", |row| or_dash(row.policy))
         .left("WHO", |row| &row.who)
@@ -471,7 +470,9 @@ fn timeline(alert: &AlertInfo, style: Style) -> String {
 /// Prints an alert's state after `ack`, `escalate` or `resolve`. The line says so if the alert was
 /// already in that state.
 fn print_change(globals: &Globals, reply: &AlertReply) -> Result<(), Failure> {
-    print_result(globals.json, reply, |out| print_feedback(out, &reply.feedback, |_| Ok(())))
+    print_result(globals.json, reply, |out| {
+        print_feedback(out, &reply.feedback, |_| Ok(()))
+    })
 }
 
 /// Returns how `alert` entered its current state, and who caused that.

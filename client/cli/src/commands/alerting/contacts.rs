@@ -5,7 +5,6 @@ use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
 use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
-use hubbub_shared::protocol::spec::ContactSpec;
 use hubbub_client::delivery::TargetState;
 use hubbub_client::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_console::connect::Globals;
@@ -16,6 +15,7 @@ use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
+use hubbub_shared::protocol::spec::ContactSpec;
 use serde::Serialize;
 use serde_json::json;
 use std::io::{IsTerminal, stdin, stdout};
@@ -125,7 +125,9 @@ pub(crate) async fn run(globals: &Globals, mut args: ContactArgs) -> Result<(), 
 
     match args.command {
         ContactCommand::Test { .. } => targets::test(hub, Op::Contact, &args).await,
-        ContactCommand::Retry { .. } | ContactCommand::Delete { .. } => hub.confirm(Op::Contact, &args).await,
+        ContactCommand::Retry { .. } | ContactCommand::Delete { .. } => {
+            hub.confirm(Op::Contact, &args).await
+        }
         _ => add_or_verify(hub, &args).await,
     }
 }

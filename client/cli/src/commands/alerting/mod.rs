@@ -17,14 +17,12 @@ mod targets;
 
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::Runner;
-use hubbub_client::reply::Done;
 use hubbub_console::exit::Failure;
 use hubbub_console::table::or_dash;
 use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::delivery::format_seconds;
-use hubbub_shared::message::notification::PRIORITIES;
-use serde::Serialize;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -53,8 +51,7 @@ async fn require_new(hub: &Runner<'_>, list: Op, noun: &str, name: &str) -> Resu
     Ok(())
 }
 
-/// Formats an optional RFC 3339 timestamp as a table cell.
-fn time_cell(at: &Option<String>) -> String {
-    or_dash(at.as_deref().map(format_timestamp))
+/// Formats an optional time as a table cell.
+fn time_cell(at: Option<Timestamp>) -> String {
+    or_dash(at.map(format_timestamp))
 }
-

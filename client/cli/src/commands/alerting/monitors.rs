@@ -107,7 +107,9 @@ pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> R
     let hub = Runner::connect(globals, token_use).await?;
     match &command {
         MonitorCommand::List(args) => hub.print(Op::Monitors, args, print_monitors).await,
-        MonitorCommand::Delete { .. } | MonitorCommand::Forget { .. } => hub.confirm(Op::Monitor, &command).await,
+        MonitorCommand::Delete { .. } | MonitorCommand::Forget { .. } => {
+            hub.confirm(Op::Monitor, &command).await
+        }
         MonitorCommand::Add(args) => {
             require_check(&hub, args).await?;
             hub.print(Op::Monitor, &command, print_monitor).await
@@ -149,9 +151,9 @@ fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure>
         .left("SCHEDULE", |(_, monitor)| or_dash(schedule(monitor)))
         .right("GRACE", |(_, monitor)| or_dash(grace(monitor)))
         .left("LAST REPORT", |(_, monitor)| {
-            time_cell(&monitor.last_success_at)
+            time_cell(monitor.last_success_at)
         })
-        .left("DEADLINE", |(_, monitor)| time_cell(&monitor.deadline));
+        .left("DEADLINE", |(_, monitor)| time_cell(monitor.deadline));
     if rows.iter().any(|(_, monitor)| summary(monitor).is_some()) {
         table = table.left("DETAILS", |(_, monitor)| or_dash(summary(monitor)));
     }
@@ -159,7 +161,7 @@ fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure>
 
     for monitor in list.monitors.iter().filter(|row| !row.runs.is_empty()) {
         let runs = Table::new(&monitor.runs)
-            .left("RUN", |run| format_timestamp(&run.at))
+            .left("RUN", |run| format_timestamp(run.at))
             .left("STATUS", |run| run.status)
             .right("DURATION", |run| {
                 or_dash(run.duration_ms.map(format_millis))
@@ -191,14 +193,11 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
         ("kind", Some(kind)),
         ("schedule", schedule(monitor)),
         ("grace", grace(monitor)),
-        (
-            "deadline",
-            monitor.deadline.as_deref().map(format_timestamp),
-        ),
+        ("deadline", monitor.deadline.map(format_timestamp)),
         ("for", monitor.for_s.map(format_seconds)),
     ];
     if let Some(reading) = &reply.reading {
-        let at = format_timestamp(&reading.at);
+        let at = format_timestamp(reading.at);
         let text = format!("{} ({}, {at})", reading.data, reading.channel);
         lines.push(("latest reading", Some(text)));
     }

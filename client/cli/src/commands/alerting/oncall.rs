@@ -2,18 +2,17 @@
 
 use crate::commands::messaging::publish::parse_priority;
 use crate::commands::runner::{Runner, TokenUse};
-use chrono::{DateTime, NaiveDateTime};
 use clap::Args;
 use console::measure_text_width;
 use hubbub_client::oncall::{Impact, Obstacle, OncallReply, PolicyInfo, RotationInfo};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice, print_warning};
+use hubbub_console::output::{Output, print_notice};
+use hubbub_shared::Op;
 use hubbub_shared::encoding::text::oncall::{
     policy_heading, reached_by, recipient_summary, step_start, unused_warnings,
 };
-use hubbub_shared::{Op, clock};
-use jiff::Timestamp;
+use hubbub_shared::{Timestamp, zone};
 use jiff::tz::TimeZone;
 use serde::Serialize;
 
@@ -48,8 +47,8 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
 
         let mut problems = unused_warnings(&reply.rotations, &reply.policies);
         for problem in &reply.problems {
- problems.push(problem.describe(&problem.recipient, local_time));
-}
+            problems.push(problem.describe(&problem.recipient, local_time));
+        }
         if problems.is_empty() {
             out.text("\nNo problems in the next two weeks.\n")?;
         } else {
@@ -80,12 +79,12 @@ fn is_unconfigured(reply: &OncallReply) -> bool {
 
 fn print_answer(args: &OncallArgs, reply: &OncallReply, out: &mut Output) -> Result<(), Failure> {
     let heading = match args.at {
-        Some(_) => format!("On call on {}:", local_time(&reply.at)),
+        Some(_) => format!("On call on {}:", local_time(reply.at)),
         None => "On call now:".to_owned(),
     };
     out.text(&(out.style.name(&heading) + "\n"))?;
     for rotation in reply.rotations.iter().filter(|it| !it.unused) {
-        print_wrapped(out, 2, &current_shift(rotation, &reply.at))?;
+        print_wrapped(out, 2, &current_shift(rotation, reply.at))?;
     }
     if args.channel.is_some() || reply.rotations.iter().all(|it| it.unused) {
         for policy in reply.policies.iter().filter(|it| !it.unused) {
@@ -95,21 +94,20 @@ fn print_answer(args: &OncallArgs, reply: &OncallReply, out: &mut Output) -> Res
     if reply.policies.is_empty() {
         print_wrapped(out, 2, "nobody is paged at this priority")?;
     }
-    if let Some(until) = &reply.silenced_until {
+    if let Some(until) = reply.silenced_until {
         let text = format!("a silence holds all pages until {}", local_time(until));
         print_wrapped(out, 2, &text)?;
     }
     Ok(())
 }
 
-/// Describes who is on call in `rotation` at the RFC 3339 time `at`, and who follows.
-fn current_shift(rotation: &RotationInfo, at: &str) -> String {
-    let parse = |time: &str| DateTime::parse_from_rfc3339(time).ok();
+/// Describes who is on call in `rotation` `at` a time, and who follows.
+fn current_shift(rotation: &RotationInfo, at: Timestamp) -> String {
     let mut shifts = rotation.shifts.iter().peekable();
-    let current = shifts.next_if(|shift| parse(&shift.start) <= parse(at));
+    let current = shifts.next_if(|shift| shift.start <= at);
     let mut text = match current {
         Some(shift) => {
-            let until = local_time(&shift.end);
+            let until = local_time(shift.end);
             format!("{} until {until}, {}", shift.person, reached_by(shift))
         }
         None => "nobody".to_owned(),
@@ -117,7 +115,7 @@ fn current_shift(rotation: &RotationInfo, at: &str) -> String {
     if let Some(next) = shifts.next() {
         text += &format!("; then {}", next.person);
         if current.is_none_or(|shift| shift.end != next.start) {
-            text += &format!(" from {}", local_time(&next.start));
+            text += &format!(" from {}", local_time(next.start));
         }
     }
     if let Some(hours) = &rotation.hours {
@@ -134,7 +132,7 @@ fn first_page(policy: &PolicyInfo) -> String {
         if !reached.is_empty() {
             return format!("policy {} first pages {}", policy.name, reached.join("; "));
         }
-        if let Some(until) = step.waits_until.as_deref().map(local_time) {
+        if let Some(until) = step.waits_until.map(local_time) {
             return format!(
                 "policy {} waits until quiet hours end on {until}",
                 policy.name
@@ -180,16 +178,7 @@ pub(super) fn print_wrapped(out: &mut Output, indent: usize, text: &str) -> Resu
     out.line(&line)
 }
 
-/// Formats an RFC 3339 time in the user's zone, such as `Mon 4 Jan 09:00 CET`. The year is included
-/// if it is not obvious.
-pub(crate) fn local_time(at: &str) -> String {
-    let Ok(time) = at.parse::<Timestamp>() else {
-        return at.to_owned();
-    };
-    let days = (time.as_millisecond() - clock::timestamp().unix_ms()) / 86_400_000;
-    let year = if days.abs() > 180 { " %Y" } else { "" };
-    let format = format!("%a %-d %b{year} %H:%M %Z");
-    time.to_zoned_datetime(TimeZone::system())
-        .strftime(&format)
-        .to_string()
+/// Formats a time in the user's zone, as the hub does in its sentences.
+pub(crate) fn local_time(at: Timestamp) -> String {
+    zone::readable(at, TimeZone::system())
 }

@@ -3,21 +3,17 @@
 use super::duration_argument;
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::publish::{NotificationArgs, parse_header};
-use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::messaging::stdin::read_alert_text;
 use crate::commands::runner::as_author;
 use crate::text_args::free_text;
 use clap::Args;
 use clap::builder::TypedValueParser;
-use hubbub_client::delivery::{AlertInfo, AlertReply, PagingStatus};
+use hubbub_client::delivery::AlertInfo;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{print_warnings, print_notice, print_result};
+use hubbub_console::output::{print_notice, print_result, print_warnings};
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::clock;
-use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::encoding::text::pluralize;
-use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use std::path::PathBuf;
@@ -106,7 +102,9 @@ pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Fa
             print_responder(globals, &alert)?;
         }
     } else if !args.quiet {
-        print_result(globals.json, &reply, |out| out.line(&reply.feedback.summary))?;
+        print_result(globals.json, &reply, |out| {
+            out.line(&reply.feedback.summary)
+        })?;
     }
     let _ = client.close().await;
     Ok(())

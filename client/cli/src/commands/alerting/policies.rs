@@ -1,8 +1,8 @@
 //! `hubbub policy`: manages the escalation policies, which say who is paged for an alert.
 
 use super::oncall::print_policies;
-use super::targets::{self, print_secret, read_target};
 use super::require_new;
+use super::targets::{self, print_secret, read_target};
 use crate::commands::runner::{Runner, TokenUse};
 use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};

@@ -93,7 +93,7 @@ fn print_providers(list: &ProvidersReply, out: &mut Output) -> Result<(), Failur
         .left("FROM", |it| or_dash(it.from.as_ref()))
         .right("TARGETS", |it| it.targets)
         .left("STATE", |it| it.state)
-        .left("CHECKED", |it| time_cell(&it.checked_at))
+        .left("CHECKED", |it| time_cell(it.checked_at))
         .left("ERROR", |it| or_dash(it.last_error.as_ref()));
     print_list(out, &table, "no providers", false, &[])
 }

@@ -4,12 +4,11 @@ use crate::commands::runner::Runner;
 use clap::Args;
 use hubbub_client::report::{PolicyReport, ReportReply};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice, print_warning};
+use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::Table;
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
 use hubbub_shared::encoding::text::pluralize;
-use hubbub_shared::encoding::text::report::{incompleteness, response_times};
+use hubbub_shared::encoding::text::report::response_times;
 use hubbub_shared::names::display_name;
 use serde::Serialize;
 

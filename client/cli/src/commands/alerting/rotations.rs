@@ -6,15 +6,13 @@ use crate::commands::lists::report_empty;
 use crate::commands::runner::{Runner, TokenUse};
 use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
-use hubbub_shared::protocol::spec::RotationSpec;
 use hubbub_client::oncall::{RotationInfo, RotationReply, RotationsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::table::Table;
-use hubbub_shared::encoding::text::oncall::{
-    reached_by, rotation_heading
-};
+use hubbub_shared::encoding::text::oncall::{reached_by, rotation_heading};
+use hubbub_shared::protocol::spec::RotationSpec;
 use hubbub_shared::{Op, duration};
 use serde::Serialize;
 
@@ -158,19 +156,19 @@ fn print_rotations(list: &RotationsReply, out: &mut Output) -> Result<(), Failur
 
 fn print_rotation(rotation: &RotationInfo, out: &mut Output) -> Result<(), Failure> {
     let mut heading = rotation_heading(rotation);
-    if let Some(at) = &rotation.applies_at {
+    if let Some(at) = rotation.applies_at {
         heading += &format!(" (applies from {})", local_time(at));
     }
     print_wrapped(out, 0, &heading)?;
 
     let shifts = Table::new(&rotation.shifts)
-        .left("FROM", |shift| local_time(&shift.start))
-        .left("UNTIL", |shift| local_time(&shift.end))
+        .left("FROM", |shift| local_time(shift.start))
+        .left("UNTIL", |shift| local_time(shift.end))
         .left("ON CALL", |shift| &shift.person)
         .left("PAGED", reached_by);
     out.text(&shifts.render(out.style))?;
     for it in &rotation.overrides {
-        let mut period = format!("{} until {}", local_time(&it.start), local_time(&it.end));
+        let mut period = format!("{} until {}", local_time(it.start), local_time(it.end));
         if it.keeps_hours {
             period += ", during the rotation's hours";
         }

@@ -5,14 +5,14 @@ use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
 use crate::spec_args::SpecArgs;
 use clap::{Args, Subcommand};
-use hubbub_shared::protocol::spec::RouteSpec;
-use hubbub_client::delivery::{RouteInfo, RouteReply, RoutesReply};
+use hubbub_client::delivery::{RouteReply, RoutesReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_warning};
+use hubbub_console::output::Output;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::delivery::format_conditions;
+use hubbub_shared::protocol::spec::RouteSpec;
 use serde::Serialize;
 
 #[derive(Debug, Subcommand, Serialize)]
@@ -129,7 +129,8 @@ pub(crate) async fn route(globals: &Globals, mut command: RouteCommand) -> Resul
     let hub = Runner::connect(globals, TokenUse::PreferOperator).await?;
     match &command {
         RouteCommand::Add(_) | RouteCommand::Set(_) => {
-            let print = |reply: &RouteReply, out: &mut Output| print_secret(out, reply.secret.as_deref());
+            let print =
+                |reply: &RouteReply, out: &mut Output| print_secret(out, reply.secret.as_deref());
             hub.print(Op::Route, &command, print).await
         }
         RouteCommand::List(args) => hub.print(Op::Routes, args, print_routes).await,

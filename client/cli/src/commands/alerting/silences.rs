@@ -9,10 +9,10 @@ use clap::Args;
 use hubbub_client::delivery::{SilenceInfo, SilencesReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_warning};
+use hubbub_console::output::Output;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use serde_json::json;
 
 /// The length of a silence that recurs without an end.
@@ -102,8 +102,8 @@ pub(crate) async fn silences(globals: &Globals, _: SilencesArgs) -> Result<(), F
 fn print_silences(list: &SilencesReply, out: &mut Output) -> Result<(), Failure> {
     let mut table = Table::new(&list.silences)
         .left("CHANNEL", |silence| &silence.channel)
-        .left("BEGINS", |silence| format_timestamp(&silence.since))
-        .left("ENDS", |silence| format_timestamp(&silence.until));
+        .left("BEGINS", |silence| format_timestamp(silence.since))
+        .left("ENDS", |silence| format_timestamp(silence.until));
     if list.silences.iter().any(|silence| silence.hours.is_some()) {
         table = table.left("RECURS", |silence| or_dash(recurrence(silence)));
     }
@@ -118,8 +118,8 @@ fn recurrence(silence: &SilenceInfo) -> Option<String> {
     let hours = silence.hours.as_deref()?;
     let daily = if hours.contains(' ') { "" } else { "day " };
     let mut text = format!("every {daily}{hours} ({})", silence.tz.as_deref()?);
-    if let Some(until) = &silence.recurs_until {
-        text += &format!(" until {}", localize(until));
+    if let Some(until) = silence.recurs_until {
+        text += &format!(" until {}", format_local(until));
     }
     Some(text)
 }

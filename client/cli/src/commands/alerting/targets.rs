@@ -1,9 +1,7 @@
 //! Input and output shared by the commands for routes, contact methods and escalation policies.
 
 use super::time_cell;
-use crate::commands::messaging::publish::parse_priority;
 use crate::commands::runner::Runner;
-use clap::Args;
 use hubbub_client::delivery::{TargetStatus, TestReply};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice, print_result};
@@ -41,11 +39,9 @@ pub(super) fn status_columns<T>(
         .left("STATE", |row| status(row).state)
         .right("WAITING", |row| status(row).waiting)
         .right("DROPPED", |row| status(row).dropped)
-        .left("LAST SUCCESS", |row| {
-            time_cell(&status(row).last_success_at)
-        })
+        .left("LAST SUCCESS", |row| time_cell(status(row).last_success_at))
         .left("LAST ERROR", |row| {
-            let time = time_cell(&status(row).last_error_at);
+            let time = time_cell(status(row).last_error_at);
             match &status(row).last_error {
                 Some(error) => format!("{time}: {error}"),
                 None => time,

@@ -8,6 +8,7 @@ use super::variables::name_for;
 use hubbub_client::delivery::{MonitorInfo, RouteInfo, SilenceInfo};
 use hubbub_client::oncall::{PolicyInfo, RecipientInfo, RotationInfo};
 use hubbub_client::reply::TokenInfo;
+use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::escape::hex;
 use hubbub_shared::names::{fold_case, literal};
 use hubbub_shared::protocol::access::Rule;
@@ -69,7 +70,10 @@ pub(super) fn token(token: &TokenInfo) -> Entry {
     entry.set("label", &*token.label);
     let rules = token.restrictions.iter().flatten();
     entry.set("can", Vec::from_iter(rules.map(Rule::to_string)));
-    entry.set("expires", token.expires_at.clone());
+    entry.set(
+        "expires",
+        token.expires_at.map(|at| Rfc3339::new(at).to_string()),
+    );
     let secret = entry.add_secret(Secret {
         id: token.id.clone(),
         variable: name_for(&["token", &token.account, &token.label]),
@@ -102,9 +106,11 @@ pub(super) fn policy(policy: &PolicyInfo) -> Entry {
         let (delay, recipients) = split_step(step);
         let recipients = recipients.map(|recipient| {
             match described.clone().find(|info| info.recipient == recipient) {
-                Some(RecipientInfo { target: Some(masked), secret_id, .. }) => {
-                    entry.add_target(masked, secret_id.as_deref(), recipient.to_owned())
-                }
+                Some(RecipientInfo {
+                    target: Some(masked),
+                    secret_id,
+                    ..
+                }) => entry.add_target(masked, secret_id.as_deref(), recipient.to_owned()),
                 _ => recipient.to_owned(),
             }
         });

@@ -2,7 +2,9 @@
 
 use hubbub_shared::clock;
 use hubbub_shared::names::fold_case;
-use hubbub_shared::protocol::spec::{Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, Shape, SilenceSpec, Spec};
+use hubbub_shared::protocol::spec::{
+    Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, Shape, SilenceSpec, Spec,
+};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use strum::{Display, EnumString, VariantNames};

@@ -143,7 +143,8 @@ fn parse_text(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
              \"#{text}\""
         ));
     }
-    key.check(&text).map_err(|expected| format!("{} {expected}", key.name))?;
+    key.check(&text)
+        .map_err(|expected| format!("{} {expected}", key.name))?;
     Ok(text)
 }
 

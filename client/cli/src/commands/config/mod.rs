@@ -281,9 +281,14 @@ async fn send_all(
         if deletes_route || matches!(call.op, Op::Account | Op::Token | Op::Private | Op::Monitor) {
             let feedback = Feedback::deserialize(&reply).unwrap_or_default();
             // The monitors that page nobody are counted below.
-            let is_listed = |warning: &&Warning| call.op != Op::Monitor || warning.code != WarningCode::PagesNobody;
+            let is_listed = |warning: &&Warning| {
+                call.op != Op::Monitor || warning.code != WarningCode::PagesNobody
+            };
             let listed = feedback.warnings().iter().filter(is_listed);
-            latest_warnings.insert(title, Vec::from_iter(listed.map(|warning| format!("{title}: {warning}"))));
+            latest_warnings.insert(
+                title,
+                Vec::from_iter(listed.map(|warning| format!("{title}: {warning}"))),
+            );
         }
         if reply["targets"] == 0 {
             unpaged.extend(call.arguments["channel"].as_str());

@@ -249,7 +249,7 @@ impl Planner<'_> {
             Kind::Access => {
                 let preview = deletion(entry).remove(0).with("dry_run", true);
                 let reply: Done = preview.send(self.client).await?;
- warnings(&reply.feedback).reduce(|first, second| first + "\n" + &second)
+                warnings(&reply.feedback).reduce(|first, second| first + "\n" + &second)
             }
             Kind::Token => Some(format!("its ID is {}", entry.id)),
             Kind::Route => {

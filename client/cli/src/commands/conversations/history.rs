@@ -15,7 +15,7 @@ use hubbub_console::output::{
 };
 use hubbub_console::render;
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use hubbub_shared::encoding::escape::escape_text;
 use serde_json::json;
 
@@ -121,7 +121,7 @@ pub(super) fn print_message(
 
     let mut line = Vec::new();
     if format == OutputFormat::Human {
-        let at = escape_text(&localize(&message.at));
+        let at = escape_text(&format_local(message.time().unwrap_or_default()));
         let prefix = match message.id {
             Some(id) if show_id => format!("{id} {at}"),
             _ => at,

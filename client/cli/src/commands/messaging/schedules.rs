@@ -10,6 +10,7 @@ use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, OutputFormat, push_payload};
 use hubbub_console::table::{Table, or_dash};
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text::push_title_and_attachment;
 use hubbub_shared::{Op, clock, datetime};
@@ -51,7 +52,7 @@ pub(crate) async fn schedule(
             ""
         };
         let channel = escape_text(channel);
-        let when = format_timestamp(&reply.at);
+        let when = format_timestamp(reply.at);
         out.text(&format!(
             "will be published to {channel} {when} (schedule {}){warning}\n",
             reply.id
@@ -60,12 +61,10 @@ pub(crate) async fn schedule(
     .await
 }
 
-/// Formats an RFC 3339 timestamp relative to now, in the local time zone.
-pub(crate) fn format_timestamp(at: &str) -> String {
-    match DateTime::parse_from_rfc3339(at) {
-        Ok(time) => datetime::format_relative(&time.with_timezone(&Local), &clock::local()),
-        Err(_) => escape_text(at),
-    }
+/// Formats a time relative to now, in the local time zone.
+pub(crate) fn format_timestamp(at: Timestamp) -> String {
+    let time = DateTime::from_timestamp_millis(at.unix_ms()).unwrap_or_default();
+    datetime::format_relative(&time.with_timezone(&Local), &clock::local())
 }
 
 /// List or cancel scheduled messages
@@ -113,7 +112,7 @@ pub(crate) async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<
 fn print_schedules(list: &SchedulesReply, out: &mut Output) -> Result<(), Failure> {
     let table = Table::new(&list.schedules)
         .left("ID", |entry| entry.id)
-        .left("WHEN", |entry| format_timestamp(&entry.at))
+        .left("WHEN", |entry| format_timestamp(entry.at))
         .left("CHANNEL", |entry| &entry.channel)
         .left("KEY", |entry| or_dash(entry.key.as_ref()))
         .left("FROM", |entry| &entry.from)

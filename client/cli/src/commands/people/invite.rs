@@ -12,7 +12,7 @@ use hubbub_console::output::{Output, print_notice};
 use hubbub_console::qr;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
-use hubbub_shared::datetime::localize;
+use hubbub_shared::datetime::format_local;
 use serde_json::json;
 use std::io::IsTerminal;
 
@@ -118,7 +118,7 @@ async fn create(globals: &Globals, client: Client, args: &InviteArgs) -> Result<
         };
         print_notice(&format!(
             "the link works {times}, until {}; revoke it with hubbub invite delete {}",
-            localize(&reply.expires_at),
+            format_local(reply.expires_at),
             reply.id
         ));
     }
@@ -141,7 +141,7 @@ fn print_invitations(list: &InvitesReply, addr: &str, out: &mut Output) -> Resul
         .left("USED", |invite| {
             format!("{} of {}", invite.uses, invite.max_uses)
         })
-        .left("EXPIRES", |invite| localize(&invite.expires_at))
+        .left("EXPIRES", |invite| format_local(invite.expires_at))
         .left("CREATED BY", |invite| or_dash(invite.created_by.as_ref()))
         .left("CHANNELS", |invite| invite.channels.join(","))
         .left("LABEL", |invite| &invite.label)

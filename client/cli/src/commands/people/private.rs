@@ -8,7 +8,7 @@ use hubbub_client::people::MembersReply;
 use hubbub_client::reply::ChannelsReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_console::output::{Output, print_notice, print_result, print_warning};
+use hubbub_console::output::{Output, print_notice, print_result};
 use hubbub_console::render;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;

@@ -128,10 +128,8 @@ impl App {
     /// results and the input history.
     pub(super) fn handle_amended(&mut self, message: &Message) {
         self.amend_results(message);
-        let Message {
-            at, channel, from, ..
-        } = message;
-        let at = datetime::localize(at);
+        let Message { channel, from, .. } = message;
+        let at = datetime::format_local(message.time().unwrap_or_default());
         let history_row = format!("  {at} [{}] {from}: ", channel_label(channel));
         for index in 0..self.conversations.len() {
             let scrollback = &mut self.conversations[index].scrollback;

@@ -8,7 +8,6 @@
 use super::{App, HubQuery, UiEffect};
 use crate::account::feed_patterns;
 use crate::full::model::conversation::{Conversation, ConversationKind};
-use crate::full::model::entry::parse_timestamp;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::{
     ConversationChange, ConversationInfo, ConversationsReply, NotifyLevel,
@@ -264,9 +263,11 @@ impl App {
                 since,
                 until,
             } => {
-                let time = |at: &str| (self.clock)(parse_timestamp(at)).format("%a %-d %b %H:%M");
-                let since = time(&since);
-                let mut text = match until.as_deref().map(time) {
+                let time = |at: hubbub_shared::Timestamp| {
+                    (self.clock)(at.unix_ms()).format("%a %-d %b %H:%M")
+                };
+                let since = time(since);
+                let mut text = match until.map(time) {
                     Some(until) => format!("{by} silenced {channel} from {since} until {until}"),
                     None => format!("{by} lifted the silence of {channel} from {since}"),
                 };

@@ -1,17 +1,17 @@
 //! Commits changes to accounts, tokens, rules and bans, and writes them to the audit log.
 
 use super::revocation::{self, Consequences};
-use crate::context::{OwnedCall, Result, format_time};
+use crate::context::{OwnedCall, Result};
 use crate::paging::silences;
 use hubbub_auth::records::{Account, AclChanges};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::{Client, Credential, FactorProof, Login, Principal};
 use hubbub_net::logging::audit::Actor;
-use hubbub_shared::protocol::feedback::Warning;
-use hubbub_shared::Timestamp;
 use hubbub_shared::names::{fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::Warning;
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::{Rfc3339, Timestamp};
 use hubbub_store::HubLock;
 use std::sync::Arc;
 
@@ -193,7 +193,7 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
         let new_account = accounts.find(|key| cache.account(key).is_none());
         let change = match (cache.invitation(id), new, new_account) {
             (None, Some(new), _) => {
-                let expiry = format_time(new.expires_at);
+                let expiry = Rfc3339::new(new.expires_at);
                 format!("created, limit {} until {expiry}", new.max_uses)
             }
             (Some(_), _, Some(account)) => format!("used by {account}"),
@@ -216,5 +216,5 @@ fn audit(actor: &Actor, cache: &AclCache, changes: &AclChanges) {
 
 /// Returns ` until TIME`, or an empty string if there is no expiry.
 fn until(expiry_at: Option<Timestamp>) -> String {
-    expiry_at.map_or(String::new(), |at| format!(" until {}", format_time(at)))
+    expiry_at.map_or(String::new(), |at| format!(" until {}", Rfc3339::new(at)))
 }

@@ -8,9 +8,7 @@ use super::commit::done;
 use super::{hash_new_password, new_account, parse_account_name, parse_expiry};
 use crate::chat::people::display_name;
 use crate::chat::people::private::add_member;
-use crate::context::{
-    Call, Outcome, OwnedCall, Result, Server, format_time, short_text, text_reply,
-};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server, short_text, text_reply};
 use crate::paging::delivery::commands::contacts::require_account;
 use hubbub_auth::records::{Account, AclChanges, Invitation, Role};
 use hubbub_auth::{constant_time_eq, random_secret, resembles_official, token_id_and_hash};
@@ -328,7 +326,7 @@ fn describe(server: &Server, id: &str, invitation: &Invitation) -> InviteInfo {
         label: invitation.label.clone(),
         channels: invitation.channels.clone(),
         created_by: issuer.map(|issuer| issuer.name.to_string()),
-        expires_at: format_time(invitation.expires_at),
+        expires_at: invitation.expires_at,
     }
 }
 

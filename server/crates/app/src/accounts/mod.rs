@@ -28,7 +28,7 @@ pub(crate) use report::by_other;
 use self::commit::done;
 use self::db::acl::LastUse;
 use crate::context::task::BlockingTask;
-use crate::context::{OwnedCall, Result, Server, format_time, parse_time, short_text};
+use crate::context::{OwnedCall, Result, Server, parse_time, short_text};
 use crate::paging::arguments;
 use futures::future::OptionFuture;
 use hubbub_auth::records::{Account, AclChanges, Ban, EVERYONE, Role, Token};
@@ -40,7 +40,6 @@ use hubbub_auth::{
 use hubbub_broker::quota::memory;
 use hubbub_broker::{ANONYMOUS_PREFIX, Credential, Principal};
 use hubbub_net::rt;
-use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::datetime::Tense;
 use hubbub_shared::names::{
     ClientName, fold_case, is_dead_letter_channel, is_system_channel, quote, validate_client_name,
@@ -51,6 +50,7 @@ use hubbub_shared::protocol::access::{
 };
 use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::error::{Code, DenialReason, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::limits::{
     MAX_ACCOUNT_RULES, MAX_INACTIVE_TOKENS, MAX_PEOPLE_CHANGES_PER_DAY, MAX_SSO_TOKEN_TTL,
     MAX_TOKEN_RULES, MAX_TOKENS, MAX_TOKENS_PER_DAY, MIN_PASSWORD_BYTES,
@@ -410,7 +410,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
             account: name,
             label,
             restrictions,
-            expires_at: expires_at.map(format_time),
+            expires_at: expires_at,
             feedback: Feedback::default(),
         }));
     }
@@ -439,7 +439,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
         account: account.name,
         label: token.label.clone(),
         restrictions: token.restrictions.clone(),
-        expires_at: token.expires_at.map(format_time),
+        expires_at: token.expires_at,
         feedback: Feedback::default().with(warning),
     });
 
@@ -751,15 +751,15 @@ fn build_list(
             account: token.account.clone(),
             label: token.label.clone(),
             restrictions: token.restrictions.clone(),
-            expires_at: token.expires_at.map(format_time),
+            expires_at: token.expires_at,
             kind: if token.is_session() {
                 TokenKind::Session
             } else {
                 TokenKind::Token
             },
             current: false,
-            created_at: Some(format_time(token.created_at)),
-            used_at: last_used.get(id).map(|used| format_time(used.at)),
+            created_at: Some(token.created_at),
+            used_at: last_used.get(id).map(|used| used.at),
             used_from: last_used.get(id).and_then(|used| used.addr.clone()),
             by: authors
                 .and(token.issued_by.account())
@@ -775,7 +775,7 @@ fn build_list(
         reply.bans.push(BanInfo {
             target: target.to_owned(),
             by: author(format!("ban/{target}")),
-            until: until.map(format_time),
+            until: *until,
             reason: reason.clone(),
         });
     }

@@ -11,11 +11,11 @@ use crate::paging::monitors;
 use crate::paging::oncall::policy::Recipient;
 use hubbub_auth::records::{Account, Role, Token};
 use hubbub_broker::{AccountId, Principal};
-use hubbub_shared::protocol::feedback::WarningCode::{Coverage, Exposed, Remains, SideEffect};
-use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::encoding::text::{pluralize, shell_word};
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::feedback::WarningCode::{Coverage, Exposed, Remains, SideEffect};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_store::messages::channels;
 use hubbub_store::{Error, Sql};
 
@@ -51,7 +51,11 @@ impl Report {
                 (None, Some(token)) => report.notices.extend(announce_token(change, id, token)),
                 (Some(token), None) if changes.tokens.len() == 1 && changes.accounts.is_empty() => {
                     let added = added_by(sql, change, &token.account, Some(id))?;
-                    report.warnings.extend(list(Remains, "what the token added keeps working", added));
+                    report.warnings.extend(list(
+                        Remains,
+                        "what the token added keeps working",
+                        added,
+                    ));
                 }
                 _ => {}
             }
@@ -62,7 +66,9 @@ impl Report {
                 .ended_contacts()
                 .map(|device| Item::from(format!("the {}", device.describe())));
             let introduction = "these are not paged until somebody logs in there again";
-            report.warnings.extend(list(SideEffect, introduction, devices.collect()));
+            report
+                .warnings
+                .extend(list(SideEffect, introduction, devices.collect()));
         }
 
         if changes.affects_acl() && report.for_admins.is_empty() {
@@ -83,9 +89,13 @@ impl Report {
                 }
             }
             let introduction = "somebody who has lost access to a channel still knows";
-            report.for_admins.extend(list(Exposed, introduction, abbreviate(urls)));
+            report
+                .for_admins
+                .extend(list(Exposed, introduction, abbreviate(urls)));
             let introduction = "somebody who has lost access to its channels has added";
-            report.for_admins.extend(list(Remains, introduction, abbreviate(others)));
+            report
+                .for_admins
+                .extend(list(Remains, introduction, abbreviate(others)));
         }
         if change.is_by_admin() {
             report.warnings.extend(report.for_admins.clone());
@@ -143,7 +153,7 @@ impl Report {
         if is_deleted {
             let owner = acl::channel_owner(&account.password_principal());
             let owned = channels::owned_by(sql, &owner)?.into_iter().map(Item::from);
- let owned = abbreviate(owned.collect());
+            let owned = abbreviate(owned.collect());
             clauses.extend(list(SideEffect, "the admins now own the channels", owned));
             let skipping = format!("these skip {name} until you change them");
             clauses.extend(list(Coverage, &skipping, named_in(table, &account.id())));
@@ -174,7 +184,8 @@ impl Report {
             }
         }
         let introduction = format!("{name} can sign up again with the link of an open invitation");
-        self.warnings.extend(list(Exposed, &introduction, abbreviate(open)));
+        self.warnings
+            .extend(list(Exposed, &introduction, abbreviate(open)));
     }
 }
 
@@ -277,13 +288,13 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<Warning> {
             ));
         } else {
             let remedy = format!("hubbub contact delete {}", contact.id);
- kept.push(Item::new(format!("the {name}"), remedy));
+            kept.push(Item::new(format!("the {name}"), remedy));
         }
     }
     // An admin who takes an account back from a thief must know that the thief may have added it.
     if !change.author.has_account_name(key) && change.before.has_second_factor(key) {
         let remedy = format!("hubbub account 2fa off {key}");
- kept.push(Item::new("two-factor authentication".to_owned(), remedy));
+        kept.push(Item::new("two-factor authentication".to_owned(), remedy));
     }
     let mut sessions = 0;
     let tokens = cache.tokens_of(key);
@@ -293,7 +304,7 @@ fn describe_new_password(change: &Comparison<'_>, key: &str) -> Vec<Warning> {
             sessions += 1;
         } else if token.is_write_only() {
             let remedy = format!("hubbub token delete {id}");
- kept.push(Item::new(format!("the write-only {name}"), remedy));
+            kept.push(Item::new(format!("the write-only {name}"), remedy));
         } else {
             ended.push(format!("the {name}"));
         }
@@ -352,8 +363,14 @@ fn added_by(
         }
     }
     let entries = acl::authored_by(sql, name, token)?;
-    let entries = entries.iter().map(|entry| describe_entry(entry).into()).collect();
-    Ok([tokens, urls, targets, entries].into_iter().flat_map(abbreviate).collect())
+    let entries = entries
+        .iter()
+        .map(|entry| describe_entry(entry).into())
+        .collect();
+    Ok([tokens, urls, targets, entries]
+        .into_iter()
+        .flat_map(abbreviate)
+        .collect())
 }
 
 /// Describes an entry of [`acl::authored_by`].
@@ -384,7 +401,10 @@ fn describe_destination(destination: &Destination) -> Item {
     let id = destination.id;
     let name = destination.describe();
     match (destination.person(), destination.source()) {
-        (Some(person), _) => Item::new(format!("the {name} of {person}"), format!("hubbub contact delete {id}")),
+        (Some(person), _) => Item::new(
+            format!("the {name} of {person}"),
+            format!("hubbub contact delete {id}"),
+        ),
         (_, Some(_)) => Item::new(format!("the {name}"), format!("hubbub route delete {id}")),
         _ => format!("the {name} in an escalation policy").into(),
     }
@@ -439,7 +459,11 @@ fn list(code: WarningCode, introduction: &str, items: Vec<Item>) -> Option<Warni
     }
     let mut message = format!("{introduction}:");
     let mut remedies = String::new();
-    for Item { description, remedy } in items {
+    for Item {
+        description,
+        remedy,
+    } in items
+    {
         message += &format!("\n- {description}");
         remedies.extend(remedy.map(|command| format!("\n  {command}")));
     }

@@ -20,10 +20,10 @@ use crate::paging::{alerts, silences};
 use hubbub_auth::records::{AclChanges, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::Principal;
-use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::limits::MAX_MEMBER_SILENCE;
 use hubbub_shared::zone::ClientZone;
 use hubbub_store::{Error, HubLock, Sql};
@@ -191,8 +191,9 @@ impl<'a> Comparison<'a> {
                         let _ = new.cancel_override(it.id);
                     }
                     let change = format!("loses override {} of {}", it.id, it.person.name);
-                    let warning = WarningCode::SideEffect.saying(format!("rotation {key} {change}"));
- report.warnings.push(warning);
+                    let warning =
+                        WarningCode::SideEffect.saying(format!("rotation {key} {change}"));
+                    report.warnings.push(warning);
                     audit_entries.push((format!("rotation/{key}"), change));
                 }
             }

@@ -4,8 +4,8 @@ use hubbub_auth::AccessControl;
 use hubbub_auth::records::{Account, EVERYONE, Role};
 use hubbub_broker::{ChannelManager, Login};
 use hubbub_shared::encoding::text::shell_word;
-use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::access::{Access, Permission, Subject, SubjectKind, is_push_topic};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use std::ops::Bound;
 
 /// Maximum number of accounts or channels that a warning names.

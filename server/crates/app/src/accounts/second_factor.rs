@@ -3,7 +3,7 @@
 use super::commit::done;
 use super::db::logins;
 use super::{charge_password_change, find_account};
-use crate::context::{OwnedCall, Result, Server, SqlResult, format_time};
+use crate::context::{OwnedCall, Result, Server, SqlResult};
 use crate::paging::delivery::{SecurityNotice, Wakeups};
 use hubbub_auth::records::Account;
 use hubbub_auth::second_factor::{CodeCheck, FREE_ATTEMPTS, SecondFactor, clock_advice};
@@ -79,7 +79,7 @@ async fn set_up(call: &Arc<OwnedCall>, name: &str) -> Result<Reply> {
         .map(|login| PasswordUse {
             address: login.addr,
             protocol: login.protocol,
-            used_at: format_time(login.at),
+            used_at: login.at,
         });
     Ok(Reply::TotpSetup(TotpSetupReply {
         secret,

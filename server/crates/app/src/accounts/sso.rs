@@ -7,14 +7,14 @@ use super::oidc::{self, AuthorizationRequest, AuthorizationResponse, Identity, R
 use super::{add_token, new_account, parse_account_name, with_token_quota};
 use crate::chat::people::display_name;
 use crate::context::task::BlockingTask;
-use crate::context::{Call, Outcome, OwnedCall, Result, Server, format_time};
+use crate::context::{Call, Outcome, OwnedCall, Result, Server};
 use hubbub_auth::records::{Account, AclChanges, Role, Token};
 use hubbub_auth::{AclCache, new_token, token_id_and_hash};
 use hubbub_broker::Client;
 use hubbub_net::logging::audit::{self, Actor};
-use hubbub_shared::protocol::feedback::{Feedback, Warning};
 use hubbub_shared::names::{ClientName, fold_case, quote};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, Warning};
 use hubbub_shared::protocol::limits::MAX_SSO_TOKEN_TTL;
 use hubbub_shared::protocol::reply::{Reply, TokenReply};
 use hubbub_shared::{Timestamp, clock};
@@ -158,7 +158,7 @@ async fn log_in(
         account: token.account,
         label: token.label,
         restrictions: None,
-        expires_at: Some(format_time(expires_at)),
+        expires_at: Some(expires_at),
         feedback: Feedback::default(),
     }))
 }

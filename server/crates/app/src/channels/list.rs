@@ -3,7 +3,7 @@
 
 use crate::chat::db::conversations;
 use crate::context::lists::{self, BoundedRows, ListRequest, SCAN_CHUNK, truncate_rows};
-use crate::context::{OwnedCall, Result, Server, format_time, optional_pattern};
+use crate::context::{OwnedCall, Result, Server, optional_pattern};
 use crate::history::reader::DATABASE_SOURCE;
 use futures::future::try_join;
 use hubbub_auth::Visibility;
@@ -230,7 +230,7 @@ impl ChannelQuery {
     ) -> ChannelInfo {
         ChannelInfo {
             name: name.to_owned(),
-            created_at: format_time(created_at),
+            created_at: created_at,
             durable: retention.is_some(),
             retention: retention.map_or_else(|| self.default_retention.clone(), retention::format),
             ..ChannelInfo::default()
@@ -320,12 +320,12 @@ mod tests {
 
     #[test]
     fn channel_on_several_servers_merges_into_one_row() {
-        let row = |name: &str, topic: &str, subscribers, created_at: &str| ChannelInfo {
+        let row = |name: &str, topic: &str, subscribers, created_ms| ChannelInfo {
             name: name.into(),
             topic: topic.into(),
             subscribers,
             messages: 2,
-            created_at: created_at.into(),
+            created_at: hubbub_shared::Timestamp::from_unix_ms(created_ms),
             durable: false,
             retention: String::new(),
             ..ChannelInfo::default()
@@ -335,16 +335,10 @@ mod tests {
             truncated: false,
             missing: Vec::new(),
         };
-        let mut all = list(vec![
-            row("ops", "", 1, "2026-02-01"),
-            row("web", "w", 1, "2026-01-01"),
-        ]);
+        let mut all = list(vec![row("ops", "", 1, 4), row("web", "w", 1, 1)]);
         merge(
             &mut all,
-            list(vec![
-                row("dev", "", 1, "2026-01-03"),
-                row("ops", "builds", 3, "2026-01-02"),
-            ]),
+            list(vec![row("dev", "", 1, 3), row("ops", "builds", 3, 2)]),
         );
         assert!(truncate_rows(&mut all.channels, 2, 10_000, channel_bytes));
         let rows: Vec<_> = all
@@ -356,16 +350,10 @@ mod tests {
                     &*c.topic,
                     c.subscribers,
                     c.messages,
-                    &*c.created_at,
+                    c.created_at.unix_ms(),
                 )
             })
             .collect();
-        assert_eq!(
-            rows,
-            [
-                ("dev", "", 1, 2, "2026-01-03"),
-                ("ops", "builds", 4, 4, "2026-01-02")
-            ]
-        );
+        assert_eq!(rows, [("dev", "", 1, 2, 3), ("ops", "builds", 4, 4, 2)]);
     }
 }

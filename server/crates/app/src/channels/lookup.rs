@@ -7,9 +7,9 @@ use crate::context::{OwnedCall, Result};
 use crate::history::reader;
 use crate::interop::translate::TOPICS;
 use hubbub_broker::ReadStart;
-use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::names::{Pattern, is_topic};
 use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::protocol::reply::{LookupReply, Reply};
 use std::sync::Arc;
 

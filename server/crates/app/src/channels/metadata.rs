@@ -12,18 +12,18 @@ use crate::accounts::db::acl::channel_owner_name;
 use crate::accounts::ownership::{ChannelPrivileges, already_owned, check_takeover, is_unused};
 use crate::chat::amend::derived::{AmendedContent, cascade};
 use crate::context::{
-    Caller, OwnedCall, Result, Server, SqlResult, format_time, no_such_channel, short_text, usage,
+    Caller, OwnedCall, Result, Server, SqlResult, no_such_channel, short_text, usage,
 };
 use crate::paging::alerts::commands::resolve_all;
 use crate::paging::{alerts, monitors};
 use futures::TryFutureExt;
 use hubbub_broker::quota::{QuotaPermit, Resource, Tenant, exceeded, memory};
 use hubbub_broker::{Now, retention};
-use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::{HUB_SENDER, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::limits::{
     Limits, MAX_ANONYMOUS_CHANNELS, MAX_CHANNELS_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION,
 };
@@ -173,7 +173,7 @@ async fn read_topic(call: &Arc<OwnedCall>, channel: String) -> Result<Reply> {
     Ok(Reply::Topic(TopicReply {
         channel,
         set_by: topic.as_ref().map(|topic| topic.by.clone()),
-        set_at: topic.as_ref().map(|topic| format_time(topic.at)),
+        set_at: topic.as_ref().map(|topic| topic.at),
         topic: topic.map(|topic| topic.text).unwrap_or_default(),
     }))
 }
@@ -237,7 +237,8 @@ pub(crate) async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let cascaded = cascade(&call, &name, AmendedContent::Channel).await;
     server.chat.conversations.announce_deletion(&name).await;
     cascaded?;
-    let warning = losses.map(|losses| WarningCode::SideEffect.saying(format!("this also deleted {losses}")));
+    let warning =
+        losses.map(|losses| WarningCode::SideEffect.saying(format!("this also deleted {losses}")));
     done(format!("deleted {name}"), warning)
 }
 

@@ -5,9 +5,7 @@ pub(crate) mod state;
 pub(crate) mod watch;
 
 use self::list::client_bytes;
-use super::context::{
-    Call, Caller, Outcome, OwnedCall, Result, Server, format_time, short_text, text_reply,
-};
+use super::context::{Call, Caller, Outcome, OwnedCall, Result, Server, short_text, text_reply};
 use crate::accounts::set_server_welcome;
 use futures::TryFutureExt;
 use hubbub_auth::{resembles_label, skeleton};
@@ -164,7 +162,7 @@ pub(super) fn ip(call: Call<'_>) -> Result<Outcome> {
 pub(super) fn connected(call: Call<'_>) -> Result<Outcome> {
     let since = call.caller.client()?.connected;
     Ok(Outcome::Reply(Reply::Connected(ConnectedReply {
-        connected_at: format_time(since.wall),
+        connected_at: since.wall,
         duration_s: seconds(call.turn.now.since(since)),
     })))
 }

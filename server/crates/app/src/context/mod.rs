@@ -31,8 +31,8 @@ use hubbub_auth::{AccessControl, OPERATOR_NAME, Visibility};
 use hubbub_broker::outbox::format;
 use hubbub_broker::quota::{Quotas, RateLimiter};
 use hubbub_broker::{
-    Broker, ChannelPolicy, Client, CloseReason, CommitStatus, Login, Now, Principal, Rfc3339,
-    TurnContext, random_name,
+    Broker, ChannelPolicy, Client, CloseReason, CommitStatus, Login, Now, Principal, TurnContext,
+    random_name,
 };
 use hubbub_cluster::rpc::{Procedure, Rpc};
 use hubbub_cluster::{ClusterView, LocalServer};
@@ -641,11 +641,6 @@ pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
 pub(crate) fn short_text(command: &Command<'_>, name: &str, field: &str) -> Result<Option<String>> {
     let text = command.text(name)?;
     text.map(|it| validate_short_text(&it, field)).transpose()
-}
-
-/// Formats a time as RFC 3339.
-pub(crate) fn format_time(at: Timestamp) -> String {
-    Rfc3339::new(at).to_string()
 }
 
 /// Returns an argument that may be text or any JSON value.

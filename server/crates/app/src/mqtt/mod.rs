@@ -2,7 +2,7 @@
 
 pub mod db;
 
-use super::context::{OwnedCall, Result, RetainedChannels, Server, format_time, text_reply};
+use super::context::{OwnedCall, Result, RetainedChannels, Server, text_reply};
 use db::{retained, sessions};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
@@ -73,8 +73,8 @@ fn retained_info(
     RetainedInfo {
         channel: row.channel,
         bytes: row.bytes,
-        at: format_time(row.updated_at),
-        expires_at: row.expires_at.map(format_time),
+        at: row.updated_at,
+        expires_at: row.expires_at,
         data: data.filter(|json| json.get().len() <= max_bytes),
         headers,
     }
@@ -119,9 +119,7 @@ fn session_info(row: sessions::SessionRow) -> SessionInfo {
         name: row.identity.name,
         subscriptions: row.subscriptions.len() as u64,
         queued: row.queued,
-        expires_at: row
-            .disconnected_at
-            .map(|at| format_time(at.add_ms(expiry_ms))),
+        expires_at: row.disconnected_at.map(|at| at.add_ms(expiry_ms)),
     }
 }
 

@@ -4,16 +4,16 @@ use super::time::{Filter, Zone, check_plausible};
 use crate::context::{OwnedCall, Result, parse_time};
 use hubbub_auth::records::Account;
 use hubbub_broker::AccountId;
-use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::datetime::Tense;
 use hubbub_shared::encoding::text::delivery::format_seconds;
 use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_ALERT_TIME;
-use hubbub_shared::zone::ClientZone;
 use hubbub_shared::protocol::spec::{Priority, Seconds};
+use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Timestamp, duration};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -108,7 +108,11 @@ pub(super) fn filter(
         _ => {}
     }
     let priority = priority.map(|Priority(level)| level);
-    Filter::try_from(Conditions { priority, hours, tz })
+    Filter::try_from(Conditions {
+        priority,
+        hours,
+        tz,
+    })
 }
 
 /// Parses the `dry_run` argument. Fails with `bad-argument` if it is set, unless the action
@@ -176,7 +180,9 @@ pub(super) fn no_such_account(name: &str) -> ProtocolError {
 /// Parses the optional `priority` argument.
 pub(super) fn priority(command: &Command<'_>) -> Result<Option<u8>> {
     let invalid = |expected| ProtocolError::bad_argument(format!("priority {expected}"));
-    let priority = command.word("priority")?.map(|text| text.parse().map_err(invalid));
+    let priority = command
+        .word("priority")?
+        .map(|text| text.parse().map_err(invalid));
     Ok(priority.transpose()?.map(|Priority(level)| level))
 }
 

@@ -18,14 +18,14 @@ use super::{alerts, arguments};
 use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_net::rt;
 use hubbub_notify::{Target, new_signing_secret};
-use hubbub_shared::protocol::command::Command;
-use hubbub_shared::protocol::spec::Spec;
-use hubbub_shared::protocol::feedback::{Feedback, Warning};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::{Pattern, fold_case};
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, Warning};
 use hubbub_shared::protocol::limits::MAX_DESTINATIONS;
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::protocol::spec::Spec;
 use hubbub_store::HubLock;
 use std::sync::Arc;
 
@@ -128,7 +128,13 @@ pub(super) async fn change<T: Send + 'static>(
         let forecast = Forecast::new(&table, access, &observations, now);
         let login = call.caller.login.clone();
         let mut warnings = reduction_warnings(access, login, &call.caller.zone, &before, &forecast);
-        warnings.extend(policy_warnings(&old_table, &table, &forecast, &call.caller.zone, now));
+        warnings.extend(policy_warnings(
+            &old_table,
+            &table,
+            &forecast,
+            &call.caller.zone,
+            now,
+        ));
         Changed {
             value,
             warnings,

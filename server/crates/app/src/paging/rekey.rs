@@ -12,8 +12,8 @@ use crate::context::{OwnedCall, Result, SqlResult};
 
 use hubbub_auth::random_secret;
 use hubbub_cluster::discovery::db::peers;
-use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::security::RekeyReply;
 use hubbub_store::count_fitting;

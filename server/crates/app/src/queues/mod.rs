@@ -8,8 +8,6 @@ pub mod job;
 pub(crate) mod tasks;
 
 use crate::context::{Call, Outcome, OwnedCall, Result, Server, reply_done, text_reply};
-use hubbub_shared::encoding::text::pluralize;
-use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_broker::groups::{
     Disposition, GroupDefinition, GroupId, GroupKey, OnCommit, unknown_delivery,
 };
@@ -17,12 +15,14 @@ use hubbub_broker::{MemberConfig, PendingCommand};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_shared::duration;
 use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, is_server_local, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::protocol::limits::{MAX_IN_FLIGHT, MAX_JOB_TIME};
 use hubbub_shared::protocol::reply::{GroupInfo, GroupsReply, Reply, RetryReply};
 use hubbub_store::hints::Hint;
@@ -263,6 +263,7 @@ pub(super) async fn group(call: Arc<OwnedCall>) -> Result<Reply> {
         let retry =
             backfill::retry_dead_letters(store, group, &server.access.private, call.tenant().id);
         let retried = retry.await? as u64;
+        let (pattern, name) = &key;
         let count = pluralize(retried, "dead letter");
         let feedback = Feedback::new(format!("retried {count} of the group {name} of {pattern}"));
         return Ok(Reply::Retry(RetryReply { retried, feedback }));

@@ -8,7 +8,7 @@ pub(crate) mod scheduler;
 pub mod timers;
 
 use super::context::{
-    Call, Caller, Outcome, OwnedCall, Result, Server, format_time, optional_pattern, text_reply,
+    Call, Caller, Outcome, OwnedCall, Result, Server, optional_pattern, text_reply,
 };
 use super::publish::parse_message;
 use super::publish::submission::PublishFuture;
@@ -107,7 +107,6 @@ async fn store_schedule(
         Ok(sql)
     });
     let (id, at) = stored.await?;
-    let at = format_time(at);
     let in_memory = server.store.is_in_memory;
     Ok(Reply::Schedule(ScheduleReply { id, at, in_memory }))
 }
@@ -247,13 +246,13 @@ fn to_row(schedule: Schedule, server: &Server) -> Option<ScheduleInfo> {
     Some(ScheduleInfo {
         id: envelope.id,
         key: envelope.key,
-        at: format_time(envelope.at),
+        at: envelope.at,
         channel: schedule.channel,
         from,
         data: schedule.message.payload.get().to_json()?,
         headers: schedule.message.headers,
         reply: schedule.message.reply.map(Into::into),
-        created_at: format_time(envelope.created_at),
+        created_at: envelope.created_at,
         server: server.broker.name.clone(),
     })
 }

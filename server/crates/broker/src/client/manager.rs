@@ -5,7 +5,7 @@
 use crate::client::{Client, ClosedClient};
 use crate::outbox::format::Format;
 use crate::outbox::stream::Stream;
-use crate::time::{Now, Rfc3339, seconds};
+use crate::time::{Now, seconds};
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
 use hubbub_shared::names::{ClientName, fold_case};
@@ -216,7 +216,7 @@ impl ClientManager {
         self.client_count.fetch_sub(1, Ordering::Relaxed);
 
         info.name = removed.name.to_string();
-        info.closed_at = Some(Rfc3339::new(now.wall).to_string());
+        info.closed_at = Some(now.wall);
         info.duration_s = seconds(now.since(client.connected));
         info.reason = Some(reason.to_owned());
         info.messages_in = Some(client.messages_in.load(Ordering::Relaxed));

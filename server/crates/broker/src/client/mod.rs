@@ -13,7 +13,7 @@ use crate::outbox::format::Format;
 use crate::outbox::pipe::Pipe;
 use crate::outbox::stream::Stream;
 use crate::quota::{Quota, QuotaPermit, RateLimiter, Resource, Tenant};
-use crate::time::{Now, Rfc3339, seconds};
+use crate::time::{Now, seconds};
 use crate::turn::TurnContext;
 use crossbeam_utils::atomic::AtomicCell;
 use event_listener::{Event, EventListener};
@@ -848,7 +848,7 @@ impl Client {
             account,
             ip,
             port: self.addr.port(),
-            connected_at: Rfc3339::new(self.connected.wall).to_string(),
+            connected_at: self.connected.wall,
             duration_s: seconds(now.since(self.connected)),
             connections: None,
             server: server.to_owned(),

@@ -4,6 +4,7 @@
 use super::publication::Publication;
 use hubbub_broker::HttpReply;
 use hubbub_notify::TOPIC_HEADER;
+use hubbub_shared::Rfc3339;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::MessageId;
@@ -214,7 +215,7 @@ fn id_and_time(reply: &HttpReply) -> (MessageId, i64) {
     match reply {
         // The clock that generates ids may run ahead of the system clock.
         HttpReply::Published(reply) => (reply.id, reply.id.timestamp().min(now).unix_ms() / 1000),
-        HttpReply::Scheduled(reply) => (reply.id, unix_seconds(&reply.at)),
+        HttpReply::Scheduled(reply) => (reply.id, reply.at.unix_ms() / 1000),
         // A scheduled message was canceled, and nothing was published.
         HttpReply::Json(_) => (MessageId::last_before(now), now.unix_ms() / 1000),
     }
@@ -222,6 +223,5 @@ fn id_and_time(reply: &HttpReply) -> (MessageId, i64) {
 
 /// Converts an RFC 3339 time to Unix seconds, or to 0 if it is invalid.
 fn unix_seconds(time: &str) -> i64 {
-    let time = chrono::DateTime::parse_from_rfc3339(time).unwrap_or_default();
-    time.timestamp_millis() / 1000
+    Rfc3339::parse(time).unwrap_or_default().unix_ms() / 1000
 }

@@ -20,6 +20,7 @@ use hubbub_broker::{Broker, Client, ClientSubscription, CloseReason, Format, Tur
 use hubbub_net::connection_handler::{CLOSED_BY_CLIENT, Input, Protocol};
 use hubbub_net::rt;
 use hubbub_net::websocket::{self, WsDecoded};
+use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::id::{LENGTH, MessageId};
 use hubbub_shared::message::{Headers, Seq};
@@ -307,13 +308,14 @@ impl StreamRequest {
     pub(crate) fn add_scheduled(&mut self, list: &SchedulesReply) {
         let format = &self.kind.format;
         for schedule in &list.schedules {
+            let at = Rfc3339::new(schedule.at);
             let message = MessageRef {
                 channel: &schedule.channel,
                 from: &schedule.from,
                 seq: Seq::ZERO,
                 id: Some(schedule.id),
                 origin: "",
-                at: &schedule.at,
+                at: at.as_str(),
                 payload: Payload::Json(schedule.data.get()),
                 via: None,
                 headers: schedule.headers.as_json(),

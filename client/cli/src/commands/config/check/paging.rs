@@ -8,12 +8,12 @@ use crate::commands::config::entry::{Entry, Kind, Secret};
 use crate::commands::config::file::{Mistake, suggest};
 use crate::commands::config::hub::Call;
 use crate::commands::config::variables::Unset;
-use hubbub_shared::protocol::spec::split_step;
 use hubbub_client::delivery::{RouteReply, SilencesReply};
 use hubbub_client::oncall::{PolicyReply, RotationReply};
 use hubbub_shared::Op;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::limits::MAX_POLICY_ITEMS;
+use hubbub_shared::protocol::spec::split_step;
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -33,7 +33,9 @@ impl<'a> Checker<'a> {
         checked.is_needed = !reply.changes.is_empty();
 
         let shifts = rotation.shifts.iter().take(3);
-        let shifts = Vec::from_iter(shifts.map(|shift| format!("{} until {}", shift.person, local_time(&shift.end))));
+        let shifts = Vec::from_iter(
+            shifts.map(|shift| format!("{} until {}", shift.person, local_time(shift.end))),
+        );
         let notes = &mut checked.notes;
         notes.push(format!("on call: {}", shifts.join(", ")));
         let old = self.existing(&checked.entry);
@@ -201,7 +203,7 @@ impl<'a> Checker<'a> {
 
     pub(super) async fn route(&mut self, entry: &Entry) -> Result<Checked> {
         let call = Call::for_entry(Op::Route, entry);
- let call = call.with("action", "add").with("replace", true);
+        let call = call.with("action", "add").with("replace", true);
         let call = match self.variables.expand_url(entry.list("target")[0]) {
             Ok(target) => call.with("target", target),
             Err(unset) => {

@@ -12,11 +12,11 @@ use crate::schedules;
 use hubbub_auth::records::{AclChanges, EVERYONE, Invitation, PrivateChannel, Role};
 use hubbub_auth::{AccessControl, AclCache};
 use hubbub_broker::{Now, SubscriberSet};
-use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::names::{fold_case, is_inbox, is_system_channel, overlap, quote};
 use hubbub_shared::protocol::access::{Access, Permission, Rule, SubjectKind, is_push_topic};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::protocol::limits::{
     MAX_LIST_ROWS, MAX_PRIVATE_CHANNELS, MAX_PRIVATE_CHANNELS_PER_ACCOUNT, MAX_PRIVATE_MEMBERS,
 };
@@ -534,10 +534,7 @@ async fn describe_change(
 
 /// Lists the members of a private channel, or the followers of a public one, that the caller may
 /// look up.
-async fn list_members(
-    call: &Arc<OwnedCall>,
-    channel: String,
-) -> Result<MembersReply> {
+async fn list_members(call: &Arc<OwnedCall>, channel: String) -> Result<MembersReply> {
     let access = &call.server.access;
     let stored = access.cache().private_channel(&channel).cloned();
     let private = stored.is_some();

@@ -3,10 +3,10 @@
 //! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
 //! replies with the alert's new state.
 
-use super::feedback::{self, AlertAction};
 use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
+use super::feedback::{self, AlertAction};
 use super::key::normalize_key;
 use super::list::{ListQuery, is_restricted};
 use super::ownership::Ownership;
@@ -15,8 +15,7 @@ use super::timeline;
 use super::timers::reopening;
 use super::transition::{self, key_of};
 use crate::context::{
-    Caller, OwnedCall, Result, Server, SqlResult, format_time, optional_pattern,
-    validate_short_text,
+    Caller, OwnedCall, Result, Server, SqlResult, optional_pattern, validate_short_text,
 };
 use crate::paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
 use crate::paging::hub_message::{HubMessage, alert_item};
@@ -29,7 +28,6 @@ use hubbub_broker::quota::Tenant;
 use hubbub_broker::{PublishOutcome, TurnContext};
 use hubbub_net::logging::audit::Actor;
 use hubbub_notify::displayed_headers;
-use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_ALERTS, quote, strip_hash};
@@ -39,6 +37,7 @@ use hubbub_shared::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus, SkipInfo,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, snapshot};
@@ -93,7 +92,7 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
     info.skipped.extend(skips.map(|skip| SkipInfo {
         recipient: skip.recipient,
         obstacle: skip.obstacle,
-        at: format_time(skip.at),
+        at: skip.at,
     }));
     for delivery in db::deliveries(sql, alert.id, TIMELINE_ROWS)? {
         let details = delivery.details;
@@ -105,8 +104,8 @@ fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResu
             kind: details.kind,
             reason: details.reason,
             state: delivery.state,
-            queued_at: format_time(delivery.queued_at),
-            updated_at: format_time(delivery.updated_at),
+            queued_at: delivery.queued_at,
+            updated_at: delivery.updated_at,
             attempts: delivery.attempts,
             error: if shows_error { delivery.error } else { None },
             person: details.person,
@@ -167,18 +166,18 @@ pub(crate) fn describe(
         priority: alert.priority,
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),
-        opened_at: format_time(alert.opened_at),
+        opened_at: alert.opened_at,
         escalated_by: alert.escalated_by.clone(),
-        escalated_at: alert.escalated_at.map(format_time),
+        escalated_at: alert.escalated_at,
         acked_by: alert.acked_by.clone(),
-        acked_at: alert.acked_at.map(format_time),
-        acked_until: reopening_at.map(format_time),
+        acked_at: alert.acked_at,
+        acked_until: reopening_at,
         resolved_by: alert.resolved_by.clone(),
-        resolved_at: alert.resolved_at.map(format_time),
-        silenced_until: silenced_until.map(format_time),
+        resolved_at: alert.resolved_at,
+        silenced_until: silenced_until,
         silenced_by: silence.map(|silence| silence.author.clone()),
         paging: paging.map(|(status, _)| status),
-        next_page_at: next_page_at.map(format_time),
+        next_page_at: next_page_at,
         can_escalate,
         mine: true,
         policy: paging.and(policy).map(|policy| policy.name.clone()),
@@ -365,7 +364,10 @@ async fn annotate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         return Err(ProtocolError::bad_argument(message));
     }
     add_note(&call, alert.id, note).await?;
-    reply_with(&call, AlertAction::Note, AlertRef::Id(alert.id), 0, |_| true).await
+    reply_with(&call, AlertAction::Note, AlertRef::Id(alert.id), 0, |_| {
+        true
+    })
+    .await
 }
 
 /// Returns the note in an `argument`, if there is one, and charges it to the caller's quota.
@@ -444,7 +446,14 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
     call.commit(published).await?;
     add_note(&call, alert.id, note).await?;
-    reply_with(&call, AlertAction::Escalate, AlertRef::Id(alert.id), 0, |_| true).await
+    reply_with(
+        &call,
+        AlertAction::Escalate,
+        AlertRef::Id(alert.id),
+        0,
+        |_| true,
+    )
+    .await
 }
 
 /// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
@@ -546,7 +555,14 @@ async fn reply_after(
     let has_changed = move |alert: &Alert| {
         message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id)
     };
-    reply_with(call, AlertAction::Set(state), selector, receivers, has_changed).await
+    reply_with(
+        call,
+        AlertAction::Set(state),
+        selector,
+        receivers,
+        has_changed,
+    )
+    .await
 }
 
 /// Replies with the current state of an alert, whose message was queued to `receivers` subscribers.

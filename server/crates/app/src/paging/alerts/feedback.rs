@@ -68,7 +68,7 @@ fn describe_change(name: &str, reply: &AlertReply, zone: &ClientZone) -> String 
     }
     if alert.state == AlertState::Acked {
         if let Some(until) = &alert.acked_until {
-            text += &format!("; it reopens on {}", zone.readable(until.parse::<jiff::Timestamp>().unwrap_or_default().into()));
+            text += &format!("; it reopens on {}", zone.readable(*until));
         }
         if !alert.mine && !reply.duplicate {
             text += "; it is not yours, so whoever it was paging is told";
@@ -98,7 +98,7 @@ fn warn_if_unnoticed(reply: &AlertReply, zone: &ClientZone) -> Vec<Warning> {
         warnings.push(pages_nobody("the alert pages nobody".to_owned()));
     }
     if let Some(until) = &alert.silenced_until {
-        let until = zone.readable(until.parse::<jiff::Timestamp>().unwrap_or_default().into());
+        let until = zone.readable(*until);
         let message = format!("{channel} is silenced; its pages and routes resume on {until}");
         warnings.push(WarningCode::Silence.saying(message));
     }

@@ -1,7 +1,6 @@
 //! The changes of an alert and the notes about it. Events are added, and never changed.
 
 use super::db::{Alert, AlertId};
-use hubbub_broker::Rfc3339;
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::delivery::{AlertEvent, AlertEventKind};
 use hubbub_shared::protocol::limits::MAX_ALERT_EVENTS;
@@ -54,8 +53,8 @@ pub(crate) fn events(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<AlertEvent
         .map(|((kind, by), at, until, note)| AlertEvent {
             kind,
             by,
-            at: Rfc3339::new(at).to_string(),
-            until: until.map(|until| Rfc3339::new(until).to_string()),
+            at,
+            until,
             note,
         });
     Ok(events.collect())

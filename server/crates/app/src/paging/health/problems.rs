@@ -242,7 +242,7 @@ impl Inspection<'_> {
         if gap.impact != Impact::NobodyPaged || gap.obstacle == Obstacle::QuietHours {
             return Consequence::Minor;
         }
-        let start = gap.from.as_deref().map_or(self.now, parse_time);
+        let start = gap.from.unwrap_or(self.now);
         Consequence::of_gap(start.ms_since(self.now))
     }
 
@@ -285,7 +285,7 @@ impl Inspection<'_> {
             Some(_) => "an outside service".to_owned(),
             None => gap.recipient.clone(),
         };
-        gap.describe(&recipient, |at| self.readable_time(parse_time(at)))
+        gap.describe(&recipient, |at| self.readable_time(at))
     }
 
     /// Returns the problem that policies have gaps in the next two weeks. The built-in default
@@ -732,12 +732,6 @@ impl Problem {
         }
         item
     }
-}
-
-/// Parses an RFC 3339 time.
-fn parse_time(time: &str) -> Timestamp {
-    let time = chrono::DateTime::parse_from_rfc3339(time);
-    Timestamp::from_unix_ms(time.unwrap_or_default().timestamp_millis())
 }
 
 fn revision(alert: &Alert) -> Option<String> {

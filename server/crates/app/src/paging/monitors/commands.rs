@@ -214,7 +214,9 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
     let keeps_alert = delete.await?;
     call.audit(&object, "deleted");
     announce(&call).await?;
-    let warning = keeps_alert.then(|| WarningCode::Remains.saying("the monitor's alert stays until somebody resolves it"));
+    let warning = keeps_alert.then(|| {
+        WarningCode::Remains.saying("the monitor's alert stays until somebody resolves it")
+    });
     Ok(Reply::Done(Done::new(summary).with(warning)))
 }
 

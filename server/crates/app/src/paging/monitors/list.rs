@@ -6,7 +6,7 @@ use super::monitor::{Monitor, Run};
 use super::patterns::PatternMonitors;
 use super::rules::{Rule, RuleState};
 use super::state;
-use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::interop::translate::TOPICS;
 use crate::paging::health::liveness;
 use crate::paging::lists;
@@ -241,9 +241,9 @@ impl<'a> Describer<'a> {
             devices: Vec::new(),
             priority: definition.priority,
             owner: (pattern.unwrap_or(definition).owner.as_ref()).and_then(lists::owner_name),
-            last_success_at: monitor.state.success_at.map(format_time),
-            deadline: deadline.map(format_time),
-            created_at: format_time(definition.created_at),
+            last_success_at: monitor.state.success_at,
+            deadline: deadline,
+            created_at: definition.created_at,
             runs: Vec::new(),
         }
     }
@@ -326,7 +326,7 @@ fn describe_condition(
 
 fn describe_run(run: &Run) -> RunInfo {
     RunInfo {
-        at: format_time(run.at),
+        at: run.at,
         status: run.status,
         duration_ms: run.duration_ms,
     }

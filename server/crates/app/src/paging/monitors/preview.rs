@@ -5,7 +5,7 @@ use super::db;
 use super::definition::MonitorDefinition;
 use super::monitor::Monitor;
 use super::readings::{Arrival, Readings};
-use crate::context::{OwnedCall, Result, format_time};
+use crate::context::{OwnedCall, Result};
 use crate::history;
 use hubbub_auth::records::Role;
 use hubbub_shared::encoding::Payload;
@@ -14,8 +14,8 @@ use hubbub_shared::message::notification::TYPED;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::delivery::ReadingInfo;
 use hubbub_shared::protocol::event::Message;
-use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::protocol::feedback::{Warning, WarningCode};
+use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::messages::channels;
 use std::collections::BTreeSet;
@@ -76,7 +76,7 @@ impl Preview {
         data.truncate(data.floor_char_boundary(MAX_SHORT_TEXT_BYTES));
         let reading = ReadingInfo {
             channel: message.channel.clone(),
-            at: message.at.clone(),
+            at: message.time().unwrap_or_default(),
             data,
         };
         let role = call
@@ -107,7 +107,7 @@ impl Preview {
         check.add_to(&mut readings, Arrival::now());
         let reading = ReadingInfo {
             channel: monitor.channel.clone(),
-            at: format_time(clock::timestamp()),
+            at: clock::timestamp(),
             data: check.reading,
         };
         Ok(Preview {

@@ -9,7 +9,6 @@ use crate::paging::monitors;
 use crate::paging::time::WEEK_MS;
 use hubbub_auth::records::EVERYONE;
 use hubbub_auth::{AccessControl, digest, random_secret};
-use hubbub_broker::Rfc3339;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
@@ -131,7 +130,6 @@ impl Forecast {
     }
 
     fn describe(&self, cause: &Cause, Extent { channel, first, .. }: &Extent) -> CoverageProblem {
-        let time = |at| Rfc3339::new(at).to_string();
         CoverageProblem {
             policy: cause.policy.clone(),
             step: cause.step,
@@ -140,8 +138,8 @@ impl Forecast {
             channel: channel.clone(),
             obstacle: cause.obstacle,
             impact: cause.impact.0,
-            from: (first.start > self.now).then(|| time(first.start)),
-            until: (first.end < self.now + HORIZON).then(|| time(first.end)),
+            from: (first.start > self.now).then_some(first.start),
+            until: (first.end < self.now + HORIZON).then_some(first.end),
         }
     }
 

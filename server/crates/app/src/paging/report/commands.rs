@@ -2,14 +2,14 @@
 
 use super::db::{self, Fact, FactSubject};
 use super::period::{Period, format_day};
-use crate::context::{OwnedCall, Result, format_time};
+use crate::context::{OwnedCall, Result};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::lists;
 use crate::paging::time::{DAY_MS, Zone};
 use hubbub_net::rt;
 use hubbub_notify::first_line;
-use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::report::{
     NoisyAlert, PersonReport, PolicyReport, ReportReply, ResponseTimes,
@@ -65,7 +65,7 @@ pub(crate) async fn report(call: Arc<OwnedCall>) -> Result<Reply> {
             from: format_day(period.days.start),
             to: format_day(period.days.end - 1),
             tz: period.zone.name().to_owned(),
-            incomplete_before: gap_end.map(format_time),
+            incomplete_before: gap_end,
             truncated: lists::truncate(&mut policies, max_bytes),
             policies,
             feedback: Feedback::default().with(warning),

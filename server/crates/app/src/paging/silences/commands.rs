@@ -4,7 +4,7 @@ use super::db::{self, Silence};
 use crate::accounts::revocation::silence_permissions;
 use crate::chat::db::conversations;
 use crate::context::{
-    Call, Caller, Outcome, OwnedCall, Result, Server, SqlResult, format_time, validate_short_text,
+    Call, Caller, Outcome, OwnedCall, Result, Server, SqlResult, validate_short_text,
 };
 use crate::paging::time::{Hours, Zone};
 use crate::paging::{alerts, arguments, lists};
@@ -12,19 +12,19 @@ use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_broker::Login;
 use hubbub_broker::quota::exceeded;
-use hubbub_shared::protocol::spec::{OFF, SilenceSpec, Spec};
-use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::delivery::{SilenceInfo, SilencesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::limits::{
     MAX_MEMBER_SILENCE, MAX_MEMBER_SILENCE_TOTAL, MAX_SILENCES, MAX_SILENCES_PER_TENANT,
     MIN_SILENCE_GAP,
 };
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_shared::{Timestamp, clock};
+use hubbub_shared::protocol::spec::{OFF, SilenceSpec, Spec};
+use hubbub_shared::{Rfc3339, Timestamp, clock};
 use hubbub_store::{HubLock, Sql, Transaction, Urgency};
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,8 +104,8 @@ pub(crate) async fn announce(call: &Arc<OwnedCall>, silence: Silence, is_lifted:
                 channel: silence.pattern.clone(),
                 by,
                 reason: silence.reason.clone(),
-                since: format_time(period.start),
-                until: (!is_lifted).then(|| format_time(period.end)),
+                since: period.start,
+                until: (!is_lifted).then_some(period.end),
             };
             events.push((name, event));
         }
@@ -278,12 +278,13 @@ impl Change {
 
 /// Reports a committed change to the audit log, all servers, the timers of alerts and open clients.
 async fn notify(call: &Arc<OwnedCall>, change: &Change) {
+    let utc = |at| Rfc3339::new(at).to_string();
     let mut clauses = vec![match &change.new {
-        Some(new) => format!("set {}", describe_period(new, format_time)),
+        Some(new) => format!("set {}", describe_period(new, utc)),
         None => "lifted".to_owned(),
     }];
     for old in change.overruled(call) {
-        let period = describe_period(old, format_time);
+        let period = describe_period(old, utc);
         clauses.push(format!(
             "this ends the silence that {} had set {period}",
             old.author
@@ -306,14 +307,22 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
     let now = clock::timestamp();
     let mut warnings = Vec::new();
     for old in change.overruled(call) {
-        warnings.push(WarningCode::SideEffect.saying(format!("this ends {}", describe_silence(call, old))));
+        warnings.push(
+            WarningCode::SideEffect.saying(format!("this ends {}", describe_silence(call, old))),
+        );
     }
     for other in change.remaining(&call.server.access, call.login(), now) {
-        warnings.push(WarningCode::Remains.saying(format!("{} remains", describe_silence(call, other))));
+        warnings.push(
+            WarningCode::Remains.saying(format!("{} remains", describe_silence(call, other))),
+        );
     }
     if let Some(new) = &change.new {
         let period = describe_period(new, |at| call.caller.zone.readable(at));
-        let verb = if new.has_begun(now) { "silenced" } else { "planned a silence of" };
+        let verb = if new.has_begun(now) {
+            "silenced"
+        } else {
+            "planned a silence of"
+        };
         return Reply::Silences(SilencesReply {
             silences: vec![describe(new, now)],
             feedback: Feedback::new(format!("{verb} {} {period}", new.pattern)).with(warnings),
@@ -533,11 +542,11 @@ fn describe(silence: &Silence, now: Timestamp) -> SilenceInfo {
         channel: silence.pattern.clone(),
         by: silence.author.clone(),
         reason: silence.reason.clone(),
-        since: format_time(period.start),
-        until: format_time(period.end),
+        since: period.start,
+        until: period.end,
         hours: recurrence.map(|(hours, _)| hours.to_string()),
         tz: recurrence.map(|(_, zone)| zone.name().to_owned()),
-        recurs_until: has_last_day.then(|| format_time(silence.until)),
+        recurs_until: has_last_day.then_some(silence.until),
         spec: (silence.until == Timestamp::MAX).then(|| spec(silence)),
     }
 }

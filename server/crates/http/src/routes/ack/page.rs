@@ -6,6 +6,7 @@ use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_app::{AckLink, LinkedAlert};
 use hubbub_notify::{Content, plain_text};
+use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::delivery::alert_summary;
 use hubbub_shared::encoding::text::{approximate_duration, pluralize};
@@ -223,18 +224,17 @@ fn timeline(alert: &AlertInfo, now: Timestamp) -> String {
         let by = name.map(|name| format!(" by <b>{}</b>", escape_html(display_name(name))));
         html += &format!(
             "<dt>{label}</dt><dd><time datetime=\"{0}\" title=\"{0}\">{1}</time>{2}</dd>",
-            escape_html(at),
-            relative_time(at, now),
+            Rfc3339::new(*at),
+            relative_time(*at, now),
             by.unwrap_or_default()
         );
     }
     html
 }
 
-/// Formats an RFC 3339 time relative to now, because the reader's time zone is unknown.
-fn relative_time(at: &str, now: Timestamp) -> String {
-    let at = chrono::DateTime::parse_from_rfc3339(at).unwrap_or_default();
-    let elapsed_ms = now.ms_since(Timestamp::from_unix_ms(at.timestamp_millis()));
+/// Formats a time relative to now, because the reader's time zone is unknown.
+fn relative_time(at: Timestamp, now: Timestamp) -> String {
+    let elapsed_ms = now.ms_since(at);
     let span = approximate_duration(Duration::from_millis(elapsed_ms.unsigned_abs()));
     match elapsed_ms {
         ..-5000 => format!("in {span}"),

@@ -2,7 +2,7 @@
 
 use super::targets;
 use crate::accounts::by_other;
-use crate::context::{OwnedCall, Result, SqlResult, format_time, validate_short_text};
+use crate::context::{OwnedCall, Result, SqlResult, validate_short_text};
 use crate::paging::change::{Draft, change, describe_update, to_json};
 use crate::paging::delivery::db::destinations::{self, Definition, DestinationId};
 use crate::paging::delivery::{DeliveryTable, Destination, Purpose, SecurityNotice, SigningKeys};
@@ -11,13 +11,12 @@ use hubbub_auth::{digest, random_secret};
 use hubbub_broker::Principal;
 use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, Target};
-use hubbub_shared::protocol::spec::{ContactSpec, Priority, Seconds, Spec};
-use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::clock;
 use hubbub_shared::names::direct::PRIVATE_TOPIC_PREFIX;
 use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::delivery::{Conditions, PushKeyReply, TargetState};
 use hubbub_shared::protocol::error::{Code, DenialReason, LOGIN_ADVICE, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::limits::{
     MAX_ADDRESS_CODES_PER_HOUR, MAX_CONTACT_TESTS_PER_HOUR, MAX_CONTACTS_PER_PERSON,
     MAX_FIRST_PAGE_DELAY, MAX_NEW_CONTACTS_PER_DAY, MAX_PHONES_PER_PERSON,
@@ -25,6 +24,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::{ContactInfo, ContactReply, ContactsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::protocol::spec::{ContactSpec, Priority, Seconds, Spec};
 use hubbub_shared::zone::ClientZone;
 use hubbub_store::Sql;
 use std::sync::Arc;
@@ -46,8 +46,10 @@ pub(crate) async fn contact(call: Arc<OwnedCall>) -> Result<Reply> {
                 let contact = contact.ok_or_else(no_such_contact)?.clone();
                 let sent = call.in_background(send_code(&call, &contact)).await;
                 reply.code_sent = sent.is_ok();
-                let failure = sent.err().map(|error| WarningCode::NoEffect.saying(error.message));
- reply.feedback.warn(failure);
+                let failure = sent
+                    .err()
+                    .map(|error| WarningCode::NoEffect.saying(error.message));
+                reply.feedback.warn(failure);
             }
             Reply::Contact(reply)
         }
@@ -138,9 +140,7 @@ fn person(call: &OwnedCall) -> Result<(Box<str>, u64)> {
         _ => call.caller.principal().account().cloned(),
     };
     let account = account.ok_or_else(|| {
-        ProtocolError::bad_argument(
-            "the operator has no contact methods; name the person",
-        )
+        ProtocolError::bad_argument("the operator has no contact methods; name the person")
     })?;
     Ok((fold_case(&account.name), account.serial))
 }
@@ -226,7 +226,7 @@ fn describe(
             conditions: contact.filter.conditions(),
             spec: spec(contact),
             status: targets::status(sql, table, &stored)?,
-            created_at: format_time(stored.created_at),
+            created_at: stored.created_at,
             label: stored.definition.label,
         });
     }
@@ -234,7 +234,11 @@ fn describe(
 }
 
 fn spec(contact: &Destination) -> ContactSpec {
-    let Conditions { priority, hours, tz } = contact.filter.conditions();
+    let Conditions {
+        priority,
+        hours,
+        tz,
+    } = contact.filter.conditions();
     let after_s = contact.definition.after_s;
     ContactSpec {
         label: contact.definition.label.clone(),
@@ -279,7 +283,13 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     let person = definition.person.clone().unwrap_or_default();
 
     let old_spec = old.as_deref().map(spec).unwrap_or_default();
-    let ContactSpec { label, after, priority, hours, tz } = old_spec.clone().patched(command)?;
+    let ContactSpec {
+        label,
+        after,
+        priority,
+        hours,
+        tz,
+    } = old_spec.clone().patched(command)?;
     // An admin means the person's day, if the hub knows where they live.
     let zone = match draft.table.zone_of(&person) {
         Some(zone) if !call.is_own_account(&person) => ClientZone::new(Some(zone.name())),
@@ -293,7 +303,9 @@ fn add(draft: &mut Draft<'_>) -> SqlResult<ContactReply> {
     // An admin vouches for an address by adding it for somebody else, but not by editing it.
     let is_edit = old.is_some()
         && (arguments::id(command, "target").is_some()
-            || ContactSpec::KEYS.iter().any(|key| command.has(key.argument)));
+            || ContactSpec::KEYS
+                .iter()
+                .any(|key| command.has(key.argument)));
     definition.is_verified |= !is_edit && call.is_admin() && !call.is_own_account(&person);
     definition.is_ended = false;
 

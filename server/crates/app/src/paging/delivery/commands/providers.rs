@@ -1,7 +1,7 @@
 //! The `provider` and `providers` commands, and the task that notices when a provider works again.
 
 use super::targets::{self, TestAttempt};
-use crate::context::{OwnedCall, Result, Server, SqlResult, format_time};
+use crate::context::{OwnedCall, Result, Server, SqlResult};
 use crate::paging::change::{Draft, change};
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, StoredDestination,
@@ -12,12 +12,12 @@ use crate::paging::{arguments, lists};
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, Provider};
-use hubbub_shared::protocol::feedback::WarningCode;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::delivery::{
     PROVIDER_KINDS, ProviderInfo, ProvidersReply, TargetState, TestReply,
 };
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::feedback::WarningCode;
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, Transaction};
@@ -104,7 +104,7 @@ fn describe(
             Some((_, None)) => TargetState::Ok,
             Some((_, Some(_))) => TargetState::Failing,
         },
-        checked_at: attempt.as_ref().map(|(at, _)| format_time(*at)),
+        checked_at: attempt.as_ref().map(|(at, _)| *at),
         last_error: attempt.and_then(|(_, error)| error),
         targets: ids.len() as u64,
     })
@@ -273,11 +273,11 @@ fn delete(draft: &mut Draft<'_>, kind: &str) -> SqlResult<Done> {
     let count = dependents(&draft.table, kind).len();
     let warning = (count > 0).then(|| {
         let targets = pluralize(count, "target");
-        WarningCode::MayBeLost.saying(format!("{targets} will receive nothing until the provider is set again"))
+        WarningCode::MayBeLost.saying(format!(
+            "{targets} will receive nothing until the provider is set again"
+        ))
     });
-    Ok(draft
-        .deleted(&format!("provider {kind}"))
-        .with(warning))
+    Ok(draft.deleted(&format!("provider {kind}")).with(warning))
 }
 
 /// Sends a test notification through a provider, and records the response.

@@ -1,7 +1,7 @@
 //! The `route` and `routes` commands.
 
 use super::targets;
-use crate::context::{OwnedCall, Result, SqlResult, format_time, optional_pattern};
+use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::paging::change::{Draft, change, describe_update, summarize_changes, to_json};
 use crate::paging::delivery::db::destinations::{
     self, Definition, DestinationId, StoredDestination,
@@ -11,15 +11,15 @@ use crate::paging::health::watchdog;
 use crate::paging::time::Filter;
 use crate::paging::{arguments, lists};
 use hubbub_notify::Target;
-use hubbub_shared::protocol::spec::{Priority, RouteSpec, Spec};
-use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::direct::is_personal_channel;
 use hubbub_shared::names::{Pattern, is_inbox, is_server_local, overlap};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::delivery::{Conditions, RouteInfo, RouteReply, RoutesReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::protocol::spec::{Priority, RouteSpec, Spec};
 use hubbub_store::Sql;
 use std::sync::Arc;
 
@@ -116,7 +116,7 @@ fn describe(
             conditions: route.filter.conditions(),
             spec: spec(&route.filter),
             status: targets::status(sql, table, &stored)?,
-            created_at: format_time(stored.created_at),
+            created_at: stored.created_at,
             source: stored.definition.source.unwrap_or_default(),
         });
     }
@@ -124,7 +124,11 @@ fn describe(
 }
 
 fn spec(filter: &Filter) -> RouteSpec {
-    let Conditions { priority, hours, tz } = filter.conditions();
+    let Conditions {
+        priority,
+        hours,
+        tz,
+    } = filter.conditions();
     RouteSpec {
         priority: priority.map(Priority),
         hours,
@@ -137,7 +141,11 @@ fn parse_filter(call: &OwnedCall, old: Option<&Filter>) -> Result<Filter> {
     let command = &call.command();
     let is_replacement = command.flag("replace")? == Some(true);
     let kept = old.filter(|_| !is_replacement).map(spec);
-    let RouteSpec { priority, hours, tz } = kept.unwrap_or_default().patched(command)?;
+    let RouteSpec {
+        priority,
+        hours,
+        tz,
+    } = kept.unwrap_or_default().patched(command)?;
     arguments::filter(command, priority, hours, tz, &call.caller.zone)
 }
 
@@ -149,10 +157,16 @@ fn reply(
     secret: Option<String>,
 ) -> SqlResult<RouteReply> {
     let call = draft.call;
-    let warnings = Vec::from_iter(stored.iter().flat_map(|route| warnings(call, &route.definition)));
+    let warnings = Vec::from_iter(
+        stored
+            .iter()
+            .flat_map(|route| warnings(call, &route.definition)),
+    );
     let route = describe(draft.sql, &draft.table, stored)?.swap_remove(0);
     let verb = if old.is_some() { "updated" } else { "added" };
-    let RouteInfo { id, source, target, .. } = &route;
+    let RouteInfo {
+        id, source, target, ..
+    } = &route;
     let mut clauses = vec![format!("{verb} route {id} from {source} to {target}")];
     let old_spec = old.map(spec).unwrap_or_default();
     clauses.extend(describe_update(&old_spec, &route.spec, &call.command()));
@@ -281,11 +295,10 @@ fn parse_target(call: &OwnedCall, source: &Pattern, text: &str) -> Result<Target
 fn warnings(call: &OwnedCall, route: &Definition) -> Vec<Warning> {
     let source = route.source.as_deref().unwrap_or_default();
     let mut warnings = Vec::new();
-    if let Some(owner) = call
-        .server
-        .outranked_private_owner(&call.caller, source)
-    {
-        warnings.push(WarningCode::Exposed.saying(format!("the private channel {source} belongs to {owner}")));
+    if let Some(owner) = call.server.outranked_private_owner(&call.caller, source) {
+        warnings.push(
+            WarningCode::Exposed.saying(format!("the private channel {source} belongs to {owner}")),
+        );
     }
     for (prefix, url) in [
         ("slack", "https://hooks.slack.com/"),
@@ -343,7 +356,7 @@ fn delete(draft: &mut Draft<'_>) -> SqlResult<Reply> {
     };
     let unsent = pluralize(waiting as usize, "waiting notification");
     let message = format!("the route did not send {unsent}; see {place}");
- let warning = (waiting > 0).then(|| WarningCode::MayBeLost.saying(message));
+    let warning = (waiting > 0).then(|| WarningCode::MayBeLost.saying(message));
     let done = Done::new(format!("deleted route {}", route.id));
     Ok(Reply::Done(done.with(warning)))
 }

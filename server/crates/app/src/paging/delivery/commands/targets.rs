@@ -1,6 +1,6 @@
 //! The status, tests and retries of routes, contact methods and the outside targets of policies.
 
-use crate::context::{OwnedCall, Result, Server, SqlResult, format_time, text_reply};
+use crate::context::{OwnedCall, Result, Server, SqlResult, text_reply};
 use crate::paging::alerts;
 use crate::paging::change::{Draft, change};
 use crate::paging::delivery::db::destinations::{self, DestinationId, StoredDestination};
@@ -117,10 +117,10 @@ pub(crate) fn status(
         },
         waiting,
         dropped: status.dropped,
-        last_dropped_at: status.dropped_at.map(format_time),
-        last_success_at: status.success_at.map(format_time),
+        last_dropped_at: status.dropped_at,
+        last_success_at: status.success_at,
         last_error: missing_provider.map(|it| it.0).or(status.error.clone()),
-        last_error_at: status.error_at.map(format_time),
+        last_error_at: status.error_at,
     })
 }
 

@@ -8,17 +8,17 @@ use super::coverage::{Coverage, Reach};
 use super::forecast::{Forecast, Observations, example_channel, is_shadowed};
 use super::policy::{Policy, Recipient};
 use super::rotation::{Rotation, Shift};
-use crate::context::{OwnedCall, Result, format_time, optional_pattern};
+use crate::context::{OwnedCall, Result, optional_pattern};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::time::{Filter, TimeSpec};
 use crate::paging::{arguments, lists};
 use hubbub_auth::{AccessControl, Visibility};
 use hubbub_broker::{AccountId, Login};
-use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, fold_case};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::oncall::{
     CoverageProblem, Impact, MethodInfo, OncallReply, OverrideInfo, PoliciesReply, PolicyInfo,
     RecipientInfo, RotationInfo, ShiftInfo, StepInfo,
@@ -120,11 +120,11 @@ fn describe(
     let forecast = Forecast::new(table, &call.server.access, viewer.observations, now);
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, at));
     Ok(OncallReply {
-        at: format_time(at),
+        at: at,
         policies: policies.into_iter().map(describe_policy).collect(),
         rotations: rotations.into_iter().map(describe_rotation).collect(),
         problems: viewer.problems(&forecast, &relevant),
-        silenced_until: silenced_until.map(format_time),
+        silenced_until: silenced_until,
         truncated: false,
     })
 }
@@ -155,13 +155,11 @@ pub(crate) fn reduction_warnings(
 
 /// Describes a problem, with its times in `zone`.
 pub(crate) fn problem_warning(problem: &CoverageProblem, zone: &ClientZone) -> Warning {
-    let readable =
-        |at: &str| zone.readable(at.parse::<jiff::Timestamp>().unwrap_or_default().into());
     let code = match problem.impact {
         Impact::NobodyPaged => WarningCode::PagesNobody,
         Impact::RecipientSkipped | Impact::StepSkipped => WarningCode::Coverage,
     };
-    code.saying(problem.describe(&problem.recipient, readable))
+    code.saying(problem.describe(&problem.recipient, |at| zone.readable(at)))
 }
 
 /// Returns `true` if `login` may read a channel, or some of those that a pattern matches.
@@ -237,7 +235,7 @@ impl<'a> Viewer<'a> {
         let steps = steps.iter().map(|step| StepInfo {
             after_s: step.after_s,
             starts_s: step.starts_s,
-            waits_until: step.waits_until.map(format_time),
+            waits_until: step.waits_until,
             recipients: step.reaches.iter().map(|it| self.recipient(it)).collect(),
         });
         PolicyInfo {
@@ -265,8 +263,8 @@ impl<'a> Viewer<'a> {
                 .and_then(|_| rotation.scheduled_at(shift.period.start).person);
             Some(ShiftInfo {
                 person: self.name(shift.person?),
-                start: format_time(shift.period.start),
-                end: format_time(shift.period.end),
+                start: shift.period.start,
+                end: shift.period.end,
                 methods: self.method_kinds(shift.person?),
                 override_id: shift.override_id,
                 replaces: scheduled.map(|person| self.name(person)),
@@ -275,8 +273,8 @@ impl<'a> Viewer<'a> {
         let overrides = rotation.overrides(self.now).map(|it| OverrideInfo {
             id: it.id,
             person: self.name(&it.person),
-            start: format_time(it.period.start),
-            end: format_time(it.period.end),
+            start: it.period.start,
+            end: it.period.end,
             keeps_hours: it.keeps_hours,
         });
         let policies = &self.coverage.table.policies;
@@ -289,7 +287,7 @@ impl<'a> Viewer<'a> {
             tz: schedule.zone.name().to_owned(),
             hours: schedule.hours.map(|hours| hours.to_string()),
             spec: self.call.is_admin().then(|| rotations::spec(rotation)),
-            applies_at: (applies_at > self.now).then(|| format_time(applies_at)),
+            applies_at: (applies_at > self.now).then_some(applies_at),
             shifts: shifts.collect(),
             overrides: overrides.collect(),
             unused: policies.user_of(&rotation.name).is_none(),

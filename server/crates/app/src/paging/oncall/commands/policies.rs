@@ -1,7 +1,7 @@
 //! The `policy` command.
 
-use super::{Viewer, problem_warning};
 use super::rotations::{self, find_rotation};
+use super::{Viewer, problem_warning};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
 use crate::paging::delivery::commands::targets;
@@ -13,20 +13,20 @@ use crate::paging::oncall::validate_name;
 use crate::paging::time::check_plausible;
 use crate::paging::{arguments, lists};
 use hubbub_net::rt;
-use hubbub_shared::protocol::delivery::Conditions;
-use hubbub_shared::protocol::spec::{OFF, PolicySpec, Priority, Seconds, Spec, split_step};
 use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::encoding::json;
 use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, literal, quote};
 use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_FIRST_PAGE_DELAY, MAX_POLICIES, MAX_POLICY_ITEMS, MIN_ALERT_REPEAT,
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::protocol::spec::{OFF, PolicySpec, Priority, Seconds, Spec, split_step};
 use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Op, clock};
 use serde::Deserialize;
@@ -242,11 +242,14 @@ fn apply_options(
     policy: &mut Policy,
 ) -> Result<()> {
     let channels = spec.channels.iter().flat_map(|text| text.split(','));
-    policy.channels = channels.map(|text| Pattern::parse(text.trim())).collect::<Result<_>>()?;
+    policy.channels = channels
+        .map(|text| Pattern::parse(text.trim()))
+        .collect::<Result<_>>()?;
     let (hours, tz) = (spec.hours.clone(), spec.tz.clone());
     policy.filter = arguments::filter(command, spec.priority, hours, tz, zone)?;
     policy.repeat_s = arguments::seconds_within("repeat", spec.repeat, REPEATS)?;
-    policy.ack_timeout_s = arguments::seconds_within("ack_timeout", spec.ack_timeout, ACK_TIMEOUTS)?;
+    policy.ack_timeout_s =
+        arguments::seconds_within("ack_timeout", spec.ack_timeout, ACK_TIMEOUTS)?;
     Ok(())
 }
 
@@ -264,8 +267,7 @@ fn check(policy: &Policy) -> Result<()> {
     let problem = if is_default && (!channels.is_empty() || is_filtered) {
         "the default policy covers all channels at all hours, from priority high or lower; give a narrower policy another name".to_owned()
     } else if !is_default && channels.is_empty() || steps.is_empty() {
-        "a policy needs channels, such as ops.*, and at least one step"
-            .to_owned()
+        "a policy needs channels, such as ops.*, and at least one step".to_owned()
     } else if channels.iter().any(is_reserved) {
         format!("channels that start with $ have no alerts, except for {HUB_ALERTS}")
     } else if steps.len().max(channels.len()) > MAX_POLICY_ITEMS {
@@ -295,7 +297,8 @@ impl StepParser<'_, '_> {
             let (delay, recipients) = split_step(text);
             let recipients = Vec::from_iter(recipients);
             let delay = delay.strip_suffix('=').unwrap_or("0s");
-            let after_s = arguments::parse_seconds("a step's delay", delay, Duration::ZERO..=MAX_DELAY)?;
+            let after_s =
+                arguments::parse_seconds("a step's delay", delay, Duration::ZERO..=MAX_DELAY)?;
             let mut step = PolicyStep {
                 after_s,
                 recipients: Vec::new(),
@@ -370,14 +373,24 @@ impl StepParser<'_, '_> {
 
 /// Returns the options of a policy. Each outside target is `target:ID`.
 pub(super) fn spec(policy: &Policy) -> PolicySpec {
-    let Conditions { priority, hours, tz } = policy.filter.conditions();
+    let Conditions {
+        priority,
+        hours,
+        tz,
+    } = policy.filter.conditions();
     let steps = policy.steps.iter();
     PolicySpec {
-        channels: policy.channels.iter().map(|pattern| literal(pattern.as_str())).collect(),
+        channels: policy
+            .channels
+            .iter()
+            .map(|pattern| literal(pattern.as_str()))
+            .collect(),
         priority: priority.map(Priority),
         hours,
         tz,
-        steps: steps.map(|step| format_step(step, Recipient::to_string)).collect(),
+        steps: steps
+            .map(|step| format_step(step, Recipient::to_string))
+            .collect(),
         repeat: policy.repeat_s.map(Seconds),
         ack_timeout: policy.ack_timeout_s.map(Seconds),
     }

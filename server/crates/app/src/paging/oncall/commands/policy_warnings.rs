@@ -4,11 +4,11 @@ use super::problem_warning;
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::oncall::forecast::{Forecast, SampleAlert, followed_policies, is_shadowed};
 use crate::paging::oncall::policy::{Policy, Recipient};
-use hubbub_shared::zone::ClientZone;
-use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::oncall::{unused_policy, unused_rotation};
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::oncall::Impact;
+use hubbub_shared::zone::ClientZone;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns a warning for each policy that gets alerts instead of a changed one, and for each policy
@@ -34,7 +34,9 @@ pub(crate) fn policy_warnings(
         };
         for (successor, places) in successors([old, new], policy, is_dropped, now) {
             let effect = describe_successor(new, successor, forecast, zone);
-            warnings.push(WarningCode::Coverage.saying(format!("alerts in {places} {alerts} {effect}")));
+            warnings.push(
+                WarningCode::Coverage.saying(format!("alerts in {places} {alerts} {effect}")),
+            );
         }
     }
     for policy in after.iter().filter(|it| before.get(&it.name) != Some(it)) {
@@ -127,7 +129,12 @@ fn successors<'a>(
 }
 
 /// Says whom alerts page under the policy with this name, as in `follow policy ops, which pages ann`.
-fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Forecast, zone: &ClientZone) -> String {
+fn describe_successor(
+    table: &DeliveryTable,
+    name: Option<&str>,
+    forecast: &Forecast,
+    zone: &ClientZone,
+) -> String {
     let Some(policy) = name.and_then(|name| table.policies.get(name)) else {
         return "page nobody".to_owned();
     };
@@ -135,7 +142,10 @@ fn describe_successor(table: &DeliveryTable, name: Option<&str>, forecast: &Fore
     // The gap may have existed before, in which case no other warning mentions it.
     let mut problems = forecast.problems();
     if let Some(gap) = problems.find(|it| it.policy == *name && it.impact == Impact::NobodyPaged) {
-        return format!("follow policy {name}, and {}", problem_warning(&gap, zone).message);
+        return format!(
+            "follow policy {name}, and {}",
+            problem_warning(&gap, zone).message
+        );
     }
 
     let recipients = policy.steps[0].recipients.iter().map(|it| match it {

@@ -11,8 +11,6 @@ use crate::paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shif
 use crate::paging::oncall::validate_name;
 use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
-use hubbub_shared::protocol::spec::{OFF, RotationSpec, Seconds, Spec};
-use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::Timestamp;
 use hubbub_shared::datetime::When;
 use hubbub_shared::duration::whole_months;
@@ -21,9 +19,11 @@ use hubbub_shared::encoding::text::oncall::{unused_rotation, unused_warnings};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::protocol::limits::{MAX_ALERT_TIME, MAX_POLICIES, MAX_ROTATION_ITEMS};
 use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_shared::protocol::spec::{OFF, RotationSpec, Seconds, Spec};
 use hubbub_shared::zone::ClientZone;
 use jiff::civil::Weekday;
 use std::ops::Range;
@@ -65,7 +65,8 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     let viewer = Viewer::new(&call, &changed.table, &changed.observations, changed.now)?;
     let mut warnings = changed.warnings;
     if action == Some("cancel") && changed.value.is_empty() {
-        warnings.push(WarningCode::NoEffect.saying(format!("rotation {name} has no such override")));
+        warnings
+            .push(WarningCode::NoEffect.saying(format!("rotation {name} has no such override")));
     } else if changed.table.policies.user_of(&name).is_none() {
         let mut warning = WarningCode::NoEffect.saying(unused_rotation(&rotation.name));
         if action == Some("set") {
@@ -107,7 +108,8 @@ pub(crate) async fn rotations(call: Arc<OwnedCall>) -> Result<Reply> {
         let truncated = lists::truncate(&mut rotations, max_bytes) || is_cut;
         let unused = unused_warnings(&rotations, &[]).into_iter();
         Ok(Reply::Rotations(RotationsReply {
-            feedback: Feedback::default().with(unused.map(|text| WarningCode::NoEffect.saying(text))),
+            feedback: Feedback::default()
+                .with(unused.map(|text| WarningCode::NoEffect.saying(text))),
             rotations,
             truncated,
         }))
@@ -131,7 +133,10 @@ fn describe_leaver(rotation: &Rotation, zone: &ClientZone, now: Timestamp) -> Op
     }
     let (name, until) = (&person.name, zone.readable(applies_at));
     let message = format!("{name} leaves the rotation, but stays on call until {until}");
-    let hint = format!("to end that now, run: hubbub rotation override {} PERSON", rotation.name);
+    let hint = format!(
+        "to end that now, run: hubbub rotation override {} PERSON",
+        rotation.name
+    );
     Some(WarningCode::Remains.saying(message).with_hint(hint))
 }
 
@@ -273,7 +278,9 @@ fn parse_schedule(
         (None, None) => Zone::for_hours(&call.caller.zone)?,
     };
     let every_s = arguments::seconds_within("every", given.every, MIN_SHIFT..=MAX_ALERT_TIME)?;
-    let every_s = every_s.or(kept("every").map(|old| old.every_s)).unwrap_or(DEFAULT_SHIFT_S);
+    let every_s = every_s
+        .or(kept("every").map(|old| old.every_s))
+        .unwrap_or(DEFAULT_SHIFT_S);
     let hours = given.hours.as_deref().map(Hours::parse).transpose()?;
     let hours = hours.or(kept("hours").and_then(|old| old.hours));
     let from = match (&given.from, kept("from")) {
@@ -304,9 +311,18 @@ fn default_hand_over(every_s: u64, hours: Option<Hours>) -> TimeSpec {
 
 /// Returns the options of a rotation's latest schedule.
 pub(super) fn spec(rotation: &Rotation) -> RotationSpec {
-    let RotationSchedule { people, every_s, from, zone, hours } = rotation.schedule().0;
+    let RotationSchedule {
+        people,
+        every_s,
+        from,
+        zone,
+        hours,
+    } = rotation.schedule().0;
     RotationSpec {
-        people: people.iter().map(|person| person.name.to_string()).collect(),
+        people: people
+            .iter()
+            .map(|person| person.name.to_string())
+            .collect(),
         every: (*every_s != DEFAULT_SHIFT_S).then_some(Seconds(*every_s)),
         from: (*from != default_hand_over(*every_s, *hours)).then(|| from.to_string()),
         hours: hours.map(|hours| hours.to_string()),
@@ -315,7 +331,12 @@ pub(super) fn spec(rotation: &Rotation) -> RotationSpec {
     }
 }
 
-fn parse_start(command: &Command<'_>, given: &RotationSpec, zone: &Zone, now: Timestamp) -> Result<Option<LocalTime>> {
+fn parse_start(
+    command: &Command<'_>,
+    given: &RotationSpec,
+    zone: &Zone,
+    now: Timestamp,
+) -> Result<Option<LocalTime>> {
     let Some(text) = &given.start else {
         return Ok(None);
     };
