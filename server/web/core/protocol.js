@@ -71,7 +71,10 @@
  * @property {AlertInfo} alert
  * @property {boolean} [duplicate]
  * @property {number} subscribers
+ * @property {string} [summary]
  * @property {number} targets
+ * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /** @typedef {"open" | "acked" | "resolved"} AlertState */
@@ -193,6 +196,7 @@
  * @property {string} [last_success_at]
  * @property {string} person
  * @property {number} [priority]
+ * @property {ContactSpec} spec
  * @property {TargetState} state
  * @property {string} target
  * @property {string} [tz]
@@ -205,8 +209,19 @@
  * @property {ContactInfo} contact
  * @property {boolean} created
  * @property {string} [secret]
+ * @property {string} [summary]
  * @property {string} [topic_url]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
+ */
+
+/**
+ * @typedef {object} ContactSpec
+ * @property {string} [after]
+ * @property {string} [hours]
+ * @property {string} [label]
+ * @property {string} [priority]
+ * @property {string} [tz]
  */
 
 /**
@@ -255,7 +270,9 @@
  * @typedef {object} CreateReply
  * @property {boolean} [existed]
  * @property {ChannelPreview} [preview]
+ * @property {string} [summary]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -296,8 +313,10 @@
 
 /**
  * @typedef {object} Done
+ * @property {string} [summary]
  * @property {boolean} [unchanged]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -434,7 +453,9 @@
 /**
  * @typedef {object} LookupReply
  * @property {string} channel
+ * @property {string} [summary]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -445,7 +466,9 @@
  * @property {Array<string>} members
  * @property {string} [owner]
  * @property {boolean} private
+ * @property {string} [summary]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -494,12 +517,12 @@
  * @property {ProbeInfo} [probe]
  * @property {string} [problem]
  * @property {Array<RunInfo>} [runs]
+ * @property {MonitorSpec} [spec]
  * @property {MonitorState} state
- * @property {MonitorSubstate} [substate]
  * @property {string} [tz]
  */
 
-/** @typedef {"ping" | "activity"} MonitorKind */
+/** @typedef {"ping" | "activity" | "probe"} MonitorKind */
 
 /**
  * @typedef {object} MonitorReply
@@ -508,14 +531,32 @@
  * @property {MonitorInfo} monitor
  * @property {string} ping_url
  * @property {ReadingInfo} [reading]
+ * @property {string} [summary]
  * @property {number} targets
  * @property {boolean} [unchanged]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
-/** @typedef {"new" | "up" | "running" | "late" | "down"} MonitorState */
+/**
+ * @typedef {object} MonitorSpec
+ * @property {string} [cron]
+ * @property {string} [every]
+ * @property {Array<string>} [exclude]
+ * @property {Array<string>} [expect]
+ * @property {string} [for]
+ * @property {string} [grace]
+ * @property {Array<string>} [header]
+ * @property {boolean} [insecure]
+ * @property {MonitorKind} [kind]
+ * @property {string} [ping_key]
+ * @property {string} [priority]
+ * @property {string} [probe]
+ * @property {string} [tz]
+ * @property {Array<string>} [warn]
+ */
 
-/** @typedef {"no-data" | "pending" | "warning"} MonitorSubstate */
+/** @typedef {"down" | "warning" | "pending" | "late" | "no-data" | "new" | "running" | "up"} MonitorState */
 
 /**
  * @typedef {object} MonitorsReply
@@ -641,6 +682,7 @@
  * @property {string} name
  * @property {number} [priority]
  * @property {number} [repeat_s]
+ * @property {PolicySpec} [spec]
  * @property {Array<StepInfo>} steps
  * @property {string} [tz]
  * @property {boolean} [unused]
@@ -654,7 +696,9 @@
  * @property {PolicyInfo} policy
  * @property {Array<CoverageProblem>} problems
  * @property {Array<string>} [secrets]
+ * @property {string} [summary]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -666,6 +710,17 @@
  * @property {string} policy
  * @property {ResponseTimes} [time_to_ack]
  * @property {ResponseTimes} [time_to_resolve]
+ */
+
+/**
+ * @typedef {object} PolicySpec
+ * @property {string} [ack_timeout]
+ * @property {Array<string>} [channels]
+ * @property {string} [hours]
+ * @property {string} [priority]
+ * @property {string} [repeat]
+ * @property {Array<string>} [steps]
+ * @property {string} [tz]
  */
 
 /**
@@ -744,8 +799,10 @@
  * @property {Array<string>} effects
  * @property {Array<string>} replace_by_hand
  * @property {boolean} replaced
+ * @property {string} [summary]
  * @property {boolean} [truncated]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -753,9 +810,12 @@
  * @property {string} from
  * @property {string} [incomplete_before]
  * @property {Array<PolicyReport>} policies
+ * @property {string} [summary]
  * @property {string} to
  * @property {boolean} [truncated]
  * @property {string} tz
+ * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -789,6 +849,9 @@
 /**
  * @typedef {object} RetryReply
  * @property {number} retried
+ * @property {string} [summary]
+ * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -801,6 +864,7 @@
  * @property {Array<OverrideInfo>} overrides
  * @property {Array<string>} people
  * @property {Array<ShiftInfo>} shifts
+ * @property {RotationSpec} [spec]
  * @property {string} start
  * @property {string} tz
  * @property {boolean} [unused]
@@ -811,13 +875,28 @@
  * @property {Array<string>} changes
  * @property {boolean} [dry_run]
  * @property {RotationInfo} rotation
+ * @property {string} [summary]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
+ */
+
+/**
+ * @typedef {object} RotationSpec
+ * @property {string} [every]
+ * @property {string} [from]
+ * @property {string} [hours]
+ * @property {Array<string>} [people]
+ * @property {string} [start]
+ * @property {string} [tz]
  */
 
 /**
  * @typedef {object} RotationsReply
  * @property {Array<RotationInfo>} rotations
+ * @property {string} [summary]
  * @property {boolean} [truncated]
+ * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -835,6 +914,7 @@
  * @property {number} [priority]
  * @property {string} [secret_id]
  * @property {string} source
+ * @property {RouteSpec} spec
  * @property {TargetState} state
  * @property {string} target
  * @property {string} [tz]
@@ -846,7 +926,16 @@
  * @property {boolean} created
  * @property {RouteInfo} route
  * @property {string} [secret]
+ * @property {string} [summary]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
+ */
+
+/**
+ * @typedef {object} RouteSpec
+ * @property {string} [hours]
+ * @property {string} [priority]
+ * @property {string} [tz]
  */
 
 /**
@@ -993,15 +1082,25 @@
  * @property {string} reason
  * @property {string} [recurs_until]
  * @property {string} since
+ * @property {SilenceSpec} [spec]
  * @property {string} [tz]
  * @property {string} until
  */
 
 /**
+ * @typedef {object} SilenceSpec
+ * @property {string} [hours]
+ * @property {string} [reason]
+ * @property {string} [tz]
+ */
+
+/**
  * @typedef {object} SilencesReply
  * @property {Array<SilenceInfo>} silences
+ * @property {string} [summary]
  * @property {boolean} [truncated]
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -1112,8 +1211,10 @@
  * @property {string} id
  * @property {string} [label]
  * @property {Array<Rule>} [restrictions]
+ * @property {string} [summary]
  * @property {string} token
  * @property {string} [warning]
+ * @property {Array<Warning>} [warnings]
  */
 
 /**
@@ -1129,6 +1230,15 @@
  * @property {string} secret
  * @property {string} uri
  */
+
+/**
+ * @typedef {object} Warning
+ * @property {WarningCode} code
+ * @property {string} [hint]
+ * @property {string} message
+ */
+
+/** @typedef {"pages-nobody" | "coverage" | "silence" | "no-effect" | "side-effect" | "remains" | "exposed" | "may-be-lost" | "incomplete" | "ambiguous" | "unknown"} WarningCode */
 
 /**
  * @typedef {object} PublishArgs
@@ -1397,11 +1507,12 @@
  * @property {"add" | "set" | "delete" | "test" | "retry"} [action]
  * @property {string | number} [source]
  * @property {string | number} [target]
+ * @property {unknown} [route_id]
+ * @property {unknown} [dry_run]
+ * @property {unknown} [replace]
  * @property {string | number | boolean | readonly string[]} [priority]
  * @property {string | number | boolean | readonly string[]} [hours]
  * @property {string | number | boolean | readonly string[]} [tz]
- * @property {unknown} [route_id]
- * @property {unknown} [dry_run]
  */
 
 /**
@@ -1414,13 +1525,13 @@
  * @property {"add" | "verify" | "delete" | "test" | "retry"} [action]
  * @property {string | number | boolean | readonly string[]} [person]
  * @property {string | number} [target]
- * @property {string | number | boolean | readonly string[]} [after]
+ * @property {string | number | boolean | readonly string[]} [dry_run]
  * @property {string | number} [code]
  * @property {string | number | boolean | readonly string[]} [label]
+ * @property {string | number | boolean | readonly string[]} [after]
  * @property {string | number | boolean | readonly string[]} [priority]
  * @property {string | number | boolean | readonly string[]} [hours]
  * @property {string | number | boolean | readonly string[]} [tz]
- * @property {string | number | boolean | readonly string[]} [dry_run]
  */
 
 /**
@@ -1443,16 +1554,16 @@
  * @typedef {object} RotationArgs
  * @property {"set" | "override" | "cancel" | "delete"} [action]
  * @property {string | number} [name]
- * @property {string | number | boolean | readonly string[]} [every]
- * @property {string | number | boolean | readonly string[]} [from]
  * @property {string | number | boolean | readonly string[]} [for]
- * @property {string | number | boolean | readonly string[]} [tz]
- * @property {string | number | boolean | readonly string[]} [hours]
- * @property {string | number | boolean | readonly string[]} [start]
  * @property {string | number | boolean | readonly string[]} [immediately]
  * @property {string | number | boolean | readonly string[]} [dry_run]
- * @property {string | readonly string[]} [people]
  * @property {unknown} [replace]
+ * @property {string | readonly string[]} [people]
+ * @property {string | number | boolean | readonly string[]} [every]
+ * @property {string | number | boolean | readonly string[]} [from]
+ * @property {string | number | boolean | readonly string[]} [hours]
+ * @property {string | number | boolean | readonly string[]} [tz]
+ * @property {string | number | boolean | readonly string[]} [start]
  */
 
 /**
@@ -1466,17 +1577,17 @@
  * @typedef {object} PolicyArgs
  * @property {"set" | "delete" | "test"} [action]
  * @property {string | number} [name]
- * @property {string | number | boolean | readonly string[]} [channels]
- * @property {string | number | boolean | readonly string[]} [repeat]
- * @property {string | number | boolean | readonly string[]} [priority]
- * @property {string | number | boolean | readonly string[]} [hours]
- * @property {string | number | boolean | readonly string[]} [tz]
- * @property {string | number | boolean | readonly string[]} [ack_timeout]
  * @property {string | number | boolean | readonly string[]} [dry_run]
- * @property {string | readonly string[]} [steps]
  * @property {unknown} [preview]
  * @property {unknown} [replace]
  * @property {unknown} [assume]
+ * @property {string | number | boolean | readonly string[]} [channels]
+ * @property {string | number | boolean | readonly string[]} [priority]
+ * @property {string | number | boolean | readonly string[]} [hours]
+ * @property {string | number | boolean | readonly string[]} [tz]
+ * @property {string | readonly string[]} [steps]
+ * @property {string | number | boolean | readonly string[]} [repeat]
+ * @property {string | number | boolean | readonly string[]} [ack_timeout]
  */
 
 /** @typedef {Record<string, never>} PoliciesArgs */
@@ -1536,12 +1647,12 @@
  * @property {string | number} [channel]
  * @property {string | number} [for]
  * @property {string | number | boolean | readonly string[]} [from]
- * @property {string | number | boolean | readonly string[]} [hours]
- * @property {string | number | boolean | readonly string[]} [tz]
  * @property {string | number | boolean | readonly string[]} [by]
- * @property {string} [reason]
  * @property {unknown} [replace]
  * @property {unknown} [dry_run]
+ * @property {string | number | boolean | readonly string[]} [hours]
+ * @property {string | number | boolean | readonly string[]} [tz]
+ * @property {string} [reason]
  */
 
 /** @typedef {Record<string, never>} SilencesArgs */
@@ -1550,21 +1661,22 @@
  * @typedef {object} MonitorArgs
  * @property {"add" | "regenerate" | "delete" | "forget"} [action]
  * @property {string | number} [channel]
+ * @property {string | number | boolean | readonly string[]} [dry_run]
+ * @property {unknown} [replace]
+ * @property {string | number | boolean | readonly string[]} [kind]
+ * @property {string | number | boolean | readonly string[]} [probe]
+ * @property {string | number | boolean | readonly string[]} [header]
+ * @property {string | number | boolean | readonly string[]} [insecure]
  * @property {string | number | boolean | readonly string[]} [every]
  * @property {string | number | boolean | readonly string[]} [cron]
  * @property {string | number | boolean | readonly string[]} [tz]
  * @property {string | number | boolean | readonly string[]} [grace]
- * @property {string | number | boolean | readonly string[]} [priority]
- * @property {string | number | boolean | readonly string[]} [kind]
  * @property {string | number | boolean | readonly string[]} [expect]
  * @property {string | number | boolean | readonly string[]} [warn]
  * @property {string | number | boolean | readonly string[]} [for]
  * @property {string | number | boolean | readonly string[]} [exclude]
- * @property {string | number | boolean | readonly string[]} [probe]
- * @property {string | number | boolean | readonly string[]} [header]
- * @property {string | number | boolean | readonly string[]} [insecure]
+ * @property {string | number | boolean | readonly string[]} [priority]
  * @property {string | number | boolean | readonly string[]} [ping_key]
- * @property {string | number | boolean | readonly string[]} [dry_run]
  */
 
 /**
