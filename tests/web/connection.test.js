@@ -16,13 +16,20 @@ test("a request reports the warning in its reply", async (t) => {
     onStatusChange() {},
   });
 
-  for (const reply of [{}, { warning: "a route has stopped" }]) {
+  for (const reply of [
+    {},
+    { warnings: [{ message: "a route has stopped" }, { message: "so has another" }] },
+  ]) {
     connection.requestUntyped = async () => reply;
     assert.equal(await connection.request("account", { action: "delete", name: "bob" }), reply);
   }
+  await connection.request("report");
   await connection.request("account", { action: "delete", name: "bob", dry_run: true });
   await connection.request("account", { action: "delete", name: "bob", dry_run: false });
-  assert.deepEqual(warnings, Array(2).fill("Warning: a route has stopped"));
+  assert.deepEqual(
+    warnings,
+    Array(2).fill("Warning: a route has stopped\nWarning: so has another"),
+  );
 });
 
 test("a cause is named once two attempts have failed alike, until a socket opens", async (t) => {

@@ -156,7 +156,7 @@ def monitor_keeps_its_new_condition(page):
     visit(page, "?monitors=freezer")
     click(page, "Edit")
     choose(page, "Priority", "5")
-    command("monitor", action="add", channel="freezer", expect="temp < -15", warn="battery > 15")
+    command("monitor", action="add", channel="freezer", warn="battery > 15")
     click(page, "Save")
     expect(page.locator(".monitor-form")).to_have_count(0)
     assert (stored()[0]["priority"], len(stored()[0]["conditions"])) == (5, 2), stored()
@@ -182,7 +182,7 @@ def errors_need_no_knowledge_of_commands(page):
     visit(page, "?admin=people")
     click(page, "Add a person")
     page.get_by_role("textbox", name="User name").fill("Bob")
-    page.get_by_label("Password").fill("correct-horse")
+    page.locator("form.opened").get_by_label("Password").fill("correct-horse")
     click(page, "Add person")
     expect_outcome(page, "choose another name, or change that account")
 

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import {
-  argumentsOf,
   channelForAddress,
   channelOfTopic,
   describeCondition,
@@ -45,46 +44,6 @@ test("fields and values are quoted where the syntax needs it", () => {
   assert.equal(format("", "-15"), "== -15");
   assert.equal(format("a b", 'say "x"'), `"a b" == 'say "x"'`);
   assert.equal(format("contains", "a>b"), '"contains" == "a>b"');
-});
-
-test("a monitor is sent back with its own options only", () => {
-  const conditions = [
-    { condition: "temp < 5" },
-    { condition: "battery > 15", is_warning: true },
-    { condition: "leak == false", pattern: "home.*" },
-  ];
-  const monitor = {
-    channel: "a",
-    kind: "activity",
-    priority: 5,
-    every_s: 60,
-    grace_s: 9,
-    conditions,
-  };
-  const sent = (more) => JSON.parse(JSON.stringify(argumentsOf({ ...monitor, ...more })));
-  const common = {
-    channel: "a",
-    priority: "5",
-    for: "0s",
-    expect: ["temp < 5"],
-    warn: ["battery > 15"],
-  };
-  assert.deepEqual(sent({ inherits_schedule: true }), { ...common, kind: "activity" });
-  assert.deepEqual(sent({ exclude: ["b"] }), {
-    ...common,
-    kind: "activity",
-    every: "60s",
-    grace: "9s",
-    exclude: ["b"],
-  });
-  const probe = { address: "https://a", headers: ["Cookie"], insecure: true };
-  assert.deepEqual(sent({ probe }), {
-    ...common,
-    every: "60s",
-    probe: "https://a",
-    header: ["Cookie"],
-    insecure: true,
-  });
 });
 
 test("addresses, topics and groups get their names", () => {

@@ -3,7 +3,7 @@
 
 use super::check_file;
 use hubbub_shared::message::{mentions, notification};
-use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Encodings};
+use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Encodings, Semantics};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::event::{Direct, Notice, Request};
@@ -66,6 +66,9 @@ fn protocol_types_are_up_to_date() {
 
 #[test]
 fn constants_are_up_to_date() {
+    let read_only = COMMANDS
+        .iter()
+        .filter(|spec| spec.semantics == Semantics::ReadOnly);
     let constants = json!({
         "CRASH_CAUSE": Notice::CRASH_CAUSE,
         "HUB_ALERTS": names::HUB_ALERTS,
@@ -80,6 +83,7 @@ fn constants_are_up_to_date() {
         "MAX_TITLE_BYTES": notification::MAX_TITLE_BYTES,
         "MIN_PASSWORD_BYTES": limits::MIN_PASSWORD_BYTES,
         "MONTH_S": duration::MONTH_S,
+        "READ_ONLY_COMMANDS": Vec::from_iter(read_only.map(|spec| spec.name)),
         "RECOVERABLE_GAPS": Notice::RECOVERABLE_GAPS,
         "TEAM_HISTORY_BYTES": limits::TEAM_HISTORY_BYTES,
         "UNSAVED": ProtocolError::UNSAVED,

@@ -5,6 +5,7 @@
 /** @import { HubEvent, Op, Reply, Request } from "./events.js" */
 /** @import { Code, Commands, ErrorInfo } from "./protocol.js" */
 
+import { READ_ONLY_COMMANDS } from "../lib/constants.js";
 import { formatBytes } from "../lib/format.js";
 import { diagnoseConnection } from "./http.js";
 import { warningText } from "./warnings.js";
@@ -25,7 +26,7 @@ import { warningText } from "./warnings.js";
  * @property {() => void} onReady Runs after a successful handshake.
  * @property {(event: HubEvent, size: number) => void} onEvent `size` is in characters.
  * @property {(text: string) => void} onWarning Runs if a reply to `request` has warnings,
- *   unless it is a dry run.
+ *   unless it only reads or is a dry run.
  * @property {() => void} onStatusChange
  */
 /**
@@ -147,7 +148,7 @@ export class Connection {
     const result = await this.#castResult(op, this.requestUntyped(op, args ?? {}));
     const text = warningText(/** @type {object} */ (result));
     const isDryRun = args && "dry_run" in args && args.dry_run;
-    if (text && !isDryRun) this.#handlers.onWarning(text);
+    if (text && !isDryRun && !READ_ONLY_COMMANDS.includes(op)) this.#handlers.onWarning(text);
     return result;
   };
 

@@ -7,8 +7,8 @@ import { fetchFromHub } from "../lib/fetch.js";
 
 const DIAGNOSIS_TIMEOUT_MS = 10_000;
 const LOGOUT_TIMEOUT_MS = 5000;
-const MISDIRECTED_REQUEST = 421;
-
+/** How the hub refuses an unknown origin, among others, and an unknown host. */
+const WRONG_ADDRESS_STATUSES = [403, 421];
 
 /** An error response from the hub. */
 export class HttpError extends Error {
@@ -68,11 +68,9 @@ export async function diagnoseConnection() {
     );
   }
   if (reply?.http === status) {
-    if (status !== MISDIRECTED_REQUEST) return `The hub refuses the connection: ${reply.error}.`;
-    return (
-      `The hub does not know this address. Start it with --base-url ${location.origin} or, if ` +
-      "that is a second address, name it in --allow-origin."
-    );
+    const refusal = `The hub refuses the connection: ${reply.error}.`;
+    if (!WRONG_ADDRESS_STATUSES.includes(status)) return refusal;
+    return `${refusal} If it does not know this address, start it with --base-url ${location.origin} or, if that is a second address, name it in --allow-origin.`;
   }
   if (status >= 500) return `The hub is down, or its proxy cannot reach it (status ${status}).`;
   return "A proxy or the network answers in place of the hub. It may want you to log in.";

@@ -5,7 +5,7 @@
 
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { ReadonlyState } from "./app.js" */
-/** @import { ConditionInfo, MonitorArgs, MonitorInfo } from "./protocol.js" */
+/** @import { ConditionInfo, MonitorInfo } from "./protocol.js" */
 
 import { kindOf } from "./names.js";
 import { findPerson, isOwnAccount } from "./people.js";
@@ -65,30 +65,6 @@ export const formatCondition = ({ field, operator, limit }) =>
  * @param {Monitor} [monitor]
  */
 export const ownConditions = (monitor) => monitor?.conditions?.filter((it) => !it.pattern) ?? [];
-
-/**
- * Returns the arguments that add a monitor again as it is.
- * @param {Monitor} monitor
- * @returns {MonitorArgs}
- */
-export function argumentsOf(monitor) {
-  const { channel, kind, every_s, cron, tz, grace_s, for_s = 0, probe, exclude } = monitor;
-  const conditions = ownConditions(monitor);
-  const common = {
-    channel,
-    priority: String(monitor.priority),
-    for: `${for_s}s`,
-    expect: conditions.filter((it) => !it.is_warning).map((it) => it.condition),
-    warn: conditions.filter((it) => it.is_warning).map((it) => it.condition),
-  };
-  if (probe) {
-    const { address, headers = [], insecure } = probe;
-    return { ...common, every: `${every_s}s`, probe: address, header: [...headers], insecure };
-  }
-  const hasSchedule = (cron || every_s) && !monitor.inherits_schedule;
-  const schedule = { ...(cron ? { cron, tz } : { every: `${every_s}s` }), grace: `${grace_s}s` };
-  return { ...common, kind, ...(hasSchedule && schedule), exclude: exclude && [...exclude] };
-}
 
 /**
  * Whether a monitor has opened an alert.

@@ -15,6 +15,7 @@ export const MAX_NAME_BYTES = 32;
 export const MAX_TITLE_BYTES = 1024;
 export const MIN_PASSWORD_BYTES = 8;
 export const MONTH_S = 2630016;
+export const READ_ONLY_COMMANDS = ["help","parse","ip","whois","clients","servers","channels","lookup","topic","groups","who","history","search","conversations","people","members","schedules","routes","contacts","providers","rotations","policies","oncall","pushkey","alerts","report","silences","monitors","services","reverse","welcome","ping","stats","access","invites","retained","sessions"];
 export const RECOVERABLE_GAPS = ["messages from ","no response from ","live messages "];
 export const TEAM_HISTORY_BYTES = 268435456;
 export const UNSAVED = "the message has reached live subscribers, but is not saved yet, because the database is unavailable or full";

@@ -67,7 +67,7 @@ export const status = (tone, ...text) =>
   h("span", { class: `state ${tone}` }, icon(TONE_ICONS[tone]), h("span", {}, ...text));
 
 /**
- * The warnings of a dry run or of a list's row, if it has any.
+ * The warnings of a dry run or of a list, if it has any.
  * @param {Warned} reply
  */
 export function renderWarnings(reply) {

@@ -113,9 +113,9 @@ function renderTrouble({ delivery: { problems, onCall, policies, monitors, conta
     return render([...unused, ...groupProblems(problems.items)], "high", "to fix");
   }
   if (page === "monitors") {
-    const failing = monitors.items.filter(({ state }) => state === "down");
-    const down = failing.filter(({ substate }) => substate !== "warning");
-    return render(down, "max", "down") || render(failing, "high", "warning");
+    const down = monitors.items.filter(({ state }) => state === "down");
+    const warning = monitors.items.filter(({ state }) => state === "warning");
+    return render(down, "max", "down") || render(warning, "high", "warning");
   }
   return (
     page === "contacts" &&

@@ -521,6 +521,19 @@ export class DeliveryController {
     return this.#execute("monitor", { ...monitor, action: "add" });
   }
 
+  /**
+   * Changes some options of a monitor, which keeps the others.
+   * @param {string} channel
+   * @param {MonitorArgs} changes An option that is `undefined` or an empty list is removed.
+   */
+  changeMonitor(channel, changes) {
+    const options = Object.entries(changes).map(([name, value]) => {
+      const isRemoved = value === undefined || (Array.isArray(value) && !value.length);
+      return [name, isRemoved ? "off" : value];
+    });
+    return this.addMonitor({ ...Object.fromEntries(options), channel });
+  }
+
   /** @param {string} match A channel, a pattern or an MQTT topic. */
   async fetchMonitors(match) {
     return (await this.#connection.request("monitors", { match })).monitors;
@@ -539,7 +552,12 @@ export class DeliveryController {
    * @param {MonitorArgs} monitor
    */
   tryMonitor(monitor) {
-    return this.#connection.request("monitor", { ...monitor, action: "add", dry_run: true });
+    return this.#connection.request("monitor", {
+      ...monitor,
+      action: "add",
+      replace: true,
+      dry_run: true,
+    });
   }
 
   /**

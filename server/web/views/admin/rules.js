@@ -15,7 +15,6 @@ import {
   inline,
   input,
   line,
-  renderWarnings,
   section,
   segments,
   select,
@@ -59,6 +58,12 @@ function parseSubject(subject) {
   const [, kind = "channel", name = subject] = /^(person|service):(.*)$/s.exec(subject) ?? [];
   return { kind, name: kind === "channel" ? name.replace(/^#/, "") : name };
 }
+
+/**
+ * Says what a token or a rule cannot do despite its permissions, if anything.
+ * @param {{ readonly warning?: string }} row
+ */
+export const renderLimit = ({ warning }) => warning && status("warn", `Warning: ${warning}`);
 
 /**
  * Describes a permission: "Publish: The channels below builds".
@@ -247,7 +252,7 @@ export function rulesSection({ state, actions: { admin } }, redraw) {
       name: who === "everyone" ? "Everyone" : h("bdi", {}, displayName(state, who)),
       cells: [
         describeAccess(access, subject),
-        renderWarnings(rule) || describeSubject(subject),
+        renderLimit(rule) || describeSubject(subject),
         soft(by ? displayName(state, by) : "–"),
       ],
       actions: state.isAdmin

@@ -20,7 +20,6 @@ import {
   input,
   line,
   listingNote,
-  renderWarnings,
   section,
   segments,
   select,
@@ -32,7 +31,7 @@ import {
 import { HINTS } from "../hints.js";
 import { Task } from "../requests.js";
 import { isProgram, lastSeen } from "./people.js";
-import { accountOptions, describePermission, PermissionFields } from "./rules.js";
+import { accountOptions, describePermission, PermissionFields, renderLimit } from "./rules.js";
 import { findField, Table } from "./table.js";
 
 const GRANTS = ["write", "read", "read-write"];
@@ -158,7 +157,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
   function describeProgram({ name, role }) {
     const rules = state.admin.access.rules.filter(({ who }) => foldName(who) === foldName(name));
     const permissions = rules.map(
-      (rule) => renderWarnings(rule) || describePermission(rule.access, rule.subject),
+      (rule) => renderLimit(rule) || describePermission(rule.access, rule.subject),
     );
     if (role !== "user") permissions.unshift(`What ${role}s may`);
     const remove = () => {
@@ -215,7 +214,7 @@ export function tokensSection({ state, actions: { admin } }, redraw) {
           "div",
           {},
           permissions ? renderLines(permissions) : soft("Same as the account"),
-          renderWarnings(info),
+          renderLimit(info),
         ),
         soft(created_at && capitalize(formatRelative(created_at))),
         soft(

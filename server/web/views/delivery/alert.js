@@ -181,7 +181,7 @@ export function alertPage(context, redraw) {
   /** @param {Alert} alert */
   function renderChart(alert) {
     const monitor = monitorOf(alert);
-    if (monitor?.kind !== "activity") return null;
+    if (!monitor || monitor.kind === "ping") return null;
     chart ??= new Chart(context, redraw, alert.channel);
     const element = chart.render(monitor, alert);
     return element && renderSection("Readings", null, element);

@@ -115,7 +115,7 @@ function renderVerdict(reply) {
 }
 
 /** @param {MonitorReply} reply */
-function renderReading({ monitor, reading, warning }) {
+function renderReading({ monitor, reading, warnings = [] }) {
   if (!reading) return soft("There is no reading to judge yet.");
   const fields = fieldsOf(reading.data);
   if (monitor.probe && fields.get("ok") !== "true") {
@@ -124,7 +124,7 @@ function renderReading({ monitor, reading, warning }) {
   const faults = monitor.conditions?.filter(({ holds }) => holds === false) ?? [];
   let outcome = faults.every((it) => it.is_warning) ? "would warn" : "would open an alert";
   if (!faults.length) outcome = "would open no alert";
-  if (warning) outcome = "does not count";
+  if (warnings.some(({ code }) => code === "no-effect")) outcome = "does not count";
   if (monitor.conditions?.every(({ holds }) => holds === undefined)) outcome = "cannot be judged";
   const source = reading.channel === monitor.channel ? "" : ` of ${reading.channel}`;
   const details = [
@@ -593,6 +593,11 @@ export class MonitorForm {
     const current =
       found && !found.pattern ? new MonitorForm(context, () => {}, found).#arguments() : undefined;
     const changes = changesToSave("monitor", { opened: this.#opened, wanted: args, current });
-    return delivery.addMonitor({ ...current, ...changes });
+    if (changes.probe) {
+      // For another host, the hub drops these unless they are given, but the form still shows them.
+      const { header, insecure } = { ...current, ...changes };
+      Object.assign(changes, { header, insecure });
+    }
+    return delivery.changeMonitor(this.#name, changes);
   }
 }

@@ -6,13 +6,8 @@
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Page } from "./pane.js" */
 
-import {
-  argumentsOf,
-  describeCondition,
-  hasOpened,
-  isOwner,
-  mayEdit,
-} from "../../core/monitors.js";
+import { changesToSave } from "../../core/edits.js";
+import { describeCondition, hasOpened, isOwner, mayEdit } from "../../core/monitors.js";
 import { alertUrl, channelKey, monitorUrl, previewUrl, urlOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import {
@@ -57,7 +52,7 @@ const OUTPUT_LINES = 6;
 /** How many devices that need attention a folded pattern names. */
 const NAMED_DEVICES = 3;
 
-/** @type {Record<MonitorInfo["state"] | NonNullable<MonitorInfo["substate"]>, { label: string, tone: string, sign: string }>} */
+/** @type {Record<MonitorInfo["state"], { label: string, tone: string, sign: string }>} */
 const STATES = {
   new: { label: "New", tone: "soft", sign: "ring" },
   up: { label: "Up", tone: "good", sign: "check" },
@@ -87,7 +82,7 @@ const LEGEND = [
 ];
 
 /** @param {Monitor} monitor */
-const stateOf = ({ state, substate }) => STATES[substate ?? state];
+const stateOf = ({ state }) => STATES[state];
 
 /**
  * Whether a monitor only awaits reports, so that its runs tell everything about it.
@@ -378,8 +373,15 @@ class MonitorRow {
       return mayChange && button(label, onclick, "bare", { "aria-label": `${label} ${name}` });
     };
     /** @param {string[]} names */
-    const setExcluded = (names) => () =>
-      actions.delivery.addMonitor({ ...argumentsOf(monitor), exclude: names });
+    const setExcluded = (names) => async () => {
+      const current = await actions.delivery.fetchMonitor(monitor.channel);
+      const changes = changesToSave("monitor", {
+        opened: { exclude: monitor.exclude },
+        wanted: { exclude: names },
+        current: current && { exclude: current.exclude },
+      });
+      return actions.delivery.changeMonitor(monitor.channel, changes);
+    };
     const sorted = devices.toSorted((a, b) => Number(a.state === "up") - Number(b.state === "up"));
     const rows = sorted.slice(0, this.#deviceLimit).map((device) => {
       const { channel, problem, pattern } = device;
@@ -472,7 +474,7 @@ class MonitorRow {
     };
     const showUrl = () =>
       this.#task.run(async () => {
-        this.pingUrl = (await actions.delivery.addMonitor(argumentsOf(monitor))).ping_url ?? "";
+        this.pingUrl = (await actions.delivery.changeMonitor(channel, {})).ping_url ?? "";
       });
     const replaceUrl = () =>
       this.#task.ask(
@@ -650,7 +652,7 @@ export function monitorsPage(context, redraw) {
     if (isEmpty && !wasEmpty && !form) open();
     wasEmpty = isEmpty;
     const trouble = ["down", "warning", "pending", "late"].flatMap((name) => {
-      const count = items.filter((monitor) => (monitor.substate ?? monitor.state) === name).length;
+      const count = items.filter((monitor) => monitor.state === name).length;
       return count ? `${formatNumber(count)} ${name}` : [];
     });
     const total = `${isTruncated ? "More than " : ""}${pluralize(items.length, "monitor")}`;

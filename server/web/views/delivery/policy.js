@@ -48,12 +48,10 @@ import {
   awaitedStep,
   configuredSteps,
   describeEdits,
-  describeImpact,
   describeMethods,
   describeObstacle,
   describeRecipient,
   describeRepeat,
-  groupProblems,
   obstaclePredicate,
   PRIORITY_OPTIONS,
   rotationOf,
@@ -557,7 +555,7 @@ class PolicyEditor {
       return [...top, h("p", { class: "outcome", role: "status" }, text)];
     }
 
-    const { policy, follows, problems } = value;
+    const { policy, follows } = value;
     const opensAt = sample.at ? Date.parse(sample.at) : Date.now();
     const awaited = awaitedStep(policy.steps);
     const steps = policy.steps.map((step, index) => {
@@ -576,15 +574,9 @@ class PolicyEditor {
     const other = follows
       ? ["It would follow ", h("a", { href: policyUrl(follows), ...NEW_TAB }, follows), " instead."]
       : ["No policy covers this priority, so nobody would be paged."];
-    const outcomes = groupProblems(problems).map(({ worst }) =>
-      status("warn", `${describeObstacle(state, worst)}. ${describeImpact(worst)}`),
-    );
-    const warnings = renderWarnings(value);
-    if (warnings) outcomes.unshift(warnings);
-    else if (policy.unused) outcomes.unshift(status("warn", HINTS.policy.unused));
-    if (!outcomes.length) {
-      outcomes.push(status("good", "Somebody can be paged at all times in the next two weeks."));
-    }
+    const outcome =
+      renderWarnings(value) ||
+      status("good", "Somebody can be paged at all times in the next two weeks.");
     const summary = this.#saved
       ? edits.join(" ") || "Nothing changes."
       : "The policy applies at once.";
@@ -595,7 +587,7 @@ class PolicyEditor {
         : h("p", { class: "outcome" }, status("warn", ...other)),
       h("h3", {}, "When you save"),
       h("p", { class: "soft", role: "status" }, summary),
-      ...outcomes.map((outcome) => h("p", { class: "outcome" }, outcome)),
+      h("p", { class: "outcome" }, outcome),
     ];
   }
 }

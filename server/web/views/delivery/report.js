@@ -13,7 +13,6 @@ import { toLocalInput } from "../../core/schedules.js";
 import {
   formatDate,
   formatInterval,
-  formatMoment,
   formatMonth,
   formatNumber,
   formatShortDate,
@@ -26,6 +25,7 @@ import {
   hint,
   input,
   problem,
+  renderWarnings,
   select,
   small,
   soft,
@@ -229,16 +229,13 @@ const renderPolicy = (state, report) =>
  * @param {ReadonlyState} state
  * @param {ReportReply} report
  */
-function renderSummary(state, { from, to, tz, policies, incomplete_before, truncated }) {
+function renderSummary(state, report) {
+  const { from, to, tz, policies, truncated } = report;
   const scope = scopeOf(state.delivery.unresolved.isRestricted ?? true);
   const days = [from, to].map((day) => formatDate(noonOf(day))).join(" to ");
   return [
     hint(HINTS.report.period(`${days} (${tz})`)),
-    incomplete_before &&
-      problem(
-        `Alerts and pages before ${formatMoment(incomplete_before)} may be missing`,
-        "The hub did not record them yet, or one sender has had too many.",
-      ),
+    renderWarnings(report),
     truncated && problem("Some policies are missing", "The hub has more than it can list here."),
     !policies.length && h("p", { class: "note" }, `There were no alerts${scope} in this period.`),
   ];

@@ -15,7 +15,9 @@ const MAX_ROWS = 100;
 const MAX_COLUMNS = 16;
 const MAX_CELL_LENGTH = 500;
 /** Columns that are hidden to save width. Columns that contain only UUIDs are hidden too. */
-const HIDDEN_COLUMNS = ["port", "duration_s", "secret_id"];
+const HIDDEN_COLUMNS = ["port", "duration_s", "secret_id", "spec"];
+/** The fields of a reply that repeat others, or that are displayed as sentences. */
+const HIDDEN_FIELDS = ["summary", "warnings", "warning", "unchanged", "spec"];
 /** The columns of lists whose records have too many fields for one table. */
 const COLUMNS_BY_LIST = new Map([
   ["commands", ["command", "name", "usage", "description"]],
@@ -97,12 +99,11 @@ const flattenSteps = (steps) =>
   );
 
 /**
- * Gives a monitor its most specific state, and only the address of its probe.
+ * Gives a monitor only the address of its probe.
  * @param {Record<string, unknown>} monitor
  */
-const flattenMonitor = ({ substate, probe, ...monitor }) => ({
+const flattenMonitor = ({ probe, ...monitor }) => ({
   ...monitor,
-  state: substate ?? monitor.state,
   ...(isObject(probe) && { probe: probe.address }),
 });
 
@@ -188,6 +189,8 @@ export function renderCommandOutput({ result, error }) {
   const tables = warnings.map((line) =>
     h("p", { class: "warning" }, formatValue(line, MAX_PAYLOAD_LENGTH)),
   );
+  const { summary } = /** @type {{ summary?: string }} */ (result ?? {});
+  if (summary) tables.unshift(h("p", {}, formatValue(summary, MAX_PAYLOAD_LENGTH)));
   /** @type {[string, string][]} */
   const pairs = [];
   const entries = Object.entries(result ?? {}).flatMap(([key, value]) =>
@@ -196,11 +199,7 @@ export function renderCommandOutput({ result, error }) {
       : [[key, value]],
   );
   for (const [key, value] of entries) {
-    if (key === "warning") continue;
-    if (key === "unchanged") {
-      if (value) tables.push(h("p", { class: "remark" }, "Nothing changed"));
-      continue;
-    }
+    if (HIDDEN_FIELDS.includes(key)) continue;
     if (key === "remark") {
       tables.push(h("p", { class: "remark" }, formatValue(value)));
       continue;
