@@ -124,7 +124,7 @@ def preview_waits_for_quiet_hours(page):
 
     page.get_by_role("radio", name="High and above").check()
     click(page, "Save policy")
-    expect(page.locator(".task .problem")).to_contain_text(re.compile("Alerts in docs .*follow policy default"))
+    expect(page.locator(".task .problem")).to_contain_text(re.compile("alerts in docs .*follow policy default"))
 
 
 def giving_shift_away_warns_of_missing_backup(page):
@@ -135,9 +135,9 @@ def giving_shift_away_warns_of_missing_backup(page):
     form = region(page, "Take a shift")
     form.get_by_label("Shift", exact=True).select_option(index=0)
     form.get_by_label("Taken by").select_option("bob")
-    expect(form).to_contain_text(re.compile("bob will be on call from .*Nobody is left to back up bob.*the backup for shop", re.S))
+    expect(form).to_contain_text(re.compile("bob will be on call from .*nobody is left to back up bob.*shop", re.S))
     click(form, "Hand over this shift")
-    expect(form.locator(".problem")).to_contain_text("Nobody is left to back up bob")
+    expect(form.locator(".problem")).to_contain_text("nobody is left to back up bob")
     audit(page, "no-backup")
 
 

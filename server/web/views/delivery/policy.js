@@ -213,7 +213,7 @@ class PolicyEditor {
       noun: "policy",
       name: this.#saved?.name ?? "",
       task: this.#task,
-      dryRun: () => this.#set({ dry_run: true }),
+      dryRun: () => this.#fetchNewWarnings(),
       save: async () => {
         this.#secrets = (await this.#set()).secrets ?? [];
         if (!this.#secrets.length) this.#leave();
@@ -290,6 +290,16 @@ class PolicyEditor {
       current: storedSettings(this.#current),
     });
     return this.#actions.oncall.policy({ action: "set", name, ...changes, ...options });
+  }
+
+  /** Returns the warnings that the edit causes. Those that the policy has anyway need no question. */
+  async #fetchNewWarnings() {
+    const { warnings = [] } = await this.#set({ dry_run: true });
+    if (!this.#saved || !warnings.length) return { warnings };
+    const { name } = this.#saved;
+    const unedited = await this.#actions.oncall.policy({ action: "set", name, dry_run: true });
+    const known = new Set(unedited.warnings?.map(({ message }) => message));
+    return { warnings: warnings.filter(({ message }) => !known.has(message)) };
   }
 
   async #fetchPreview() {
@@ -576,6 +586,7 @@ class PolicyEditor {
       : ["No policy covers this priority, so nobody would be paged."];
     const outcome =
       renderWarnings(value) ||
+      (policy.unused && status("warn", HINTS.policy.unused)) ||
       status("good", "Somebody can be paged at all times in the next two weeks.");
     const summary = this.#saved
       ? edits.join(" ") || "Nothing changes."

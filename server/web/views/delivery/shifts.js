@@ -227,9 +227,7 @@ export class ShiftForm {
     if (!added) return soft("This changes nothing.");
     const name = displayName(this.#state, added.person);
     const text = `${name} will be on call from ${describePeriod(added)}`;
-    // The first change is the override itself. The others are its side effects.
-    const effects = [...value.changes.slice(1), warningText(value)].filter(Boolean);
-    if (effects.length) return status("warn", [`${text}.`, ...effects].join("\n"));
+    if (value.warnings?.length) return status("warn", `${text}.\n${warningText(value)}`);
     const methods = value.rotation.shifts.find((it) => it.person === added.person)?.methods;
     if (!methods) return soft(`${text}.`);
     return methods.length
@@ -246,7 +244,7 @@ export class ShiftForm {
     const end = Date.parse(extent === "part" ? until : shift.end);
     const seconds = Math.ceil((end - Date.parse(extent === "part" ? from : shift.start)) / 1000);
     if (!(seconds > 0)) throw new Error("Choose an end that is later than the start.");
-    return this.#oncall.rotation({
+    const reply = await this.#oncall.rotation({
       action: "override",
       name: rotation.name,
       people: [person],
@@ -255,6 +253,10 @@ export class ShiftForm {
       hours: hours || undefined,
       dry_run: isDryRun,
     });
+    // The first change is the override itself. The others are its side effects.
+    const code = /** @type {const} */ ("side-effect");
+    const effects = reply.changes.slice(1).map((message) => ({ code, message }));
+    return { ...reply, warnings: [...effects, ...(reply.warnings ?? [])] };
   }
 }
 
