@@ -1,8 +1,11 @@
 //! The grammar of the times that people type, such as `tomorrow at 9:30`, and their formatting.
 
+use crate::clock;
+use crate::duration;
 use crate::names::quote;
+use crate::protocol::error::ProtocolError;
+use crate::timestamp::Timestamp;
 use crate::zone::to_zoned;
-use crate::{ProtocolError, Timestamp, clock, duration};
 use chrono::{DateTime, Datelike, Days, TimeZone, Timelike};
 use jiff::ToSpan;
 use jiff::civil::{self, Date, Time, Weekday};
@@ -413,7 +416,7 @@ mod tests {
 
     #[test]
     fn local_times_have_a_year_unless_it_is_the_current_one() {
-        let time = |text| crate::Rfc3339::parse(text).expect("a time");
+        let time = |text| crate::rfc3339::Rfc3339::parse(text).expect("a time");
         let berlin = jiff::tz::TimeZone::fixed(jiff::tz::offset(1));
         for (utc, expected) in [
             ("2026-12-17T23:15:30.123Z", "18 Dec 00:15:30"),

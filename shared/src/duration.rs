@@ -65,3 +65,35 @@ pub fn whole_months(seconds: u64) -> Option<u64> {
         _ => seconds.is_multiple_of(MONTH_S).then_some(seconds / MONTH_S),
     }
 }
+
+/// Formats a number of seconds exactly, in a form that commands accept, such as `1d12h`.
+pub fn format_seconds(seconds: u64) -> String {
+    let days = seconds / 86_400;
+    let rest = Duration::from_secs(seconds % 86_400);
+    let rest = humantime::format_duration(rest)
+        .to_string()
+        .replace(' ', "");
+    match (days, rest.as_str()) {
+        (0, _) => rest,
+        (_, "0s") => format!("{days}d"),
+        _ => format!("{days}d{rest}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formatted_seconds_parse_to_the_same_duration() {
+        for (seconds, text) in [
+            (0, "0s"),
+            (90, "1m30s"),
+            (129_600, "1d12h"),
+            (3_456_000, "40d"),
+        ] {
+            assert_eq!(format_seconds(seconds), text);
+            assert_eq!(parse(text), Ok(Duration::from_secs(seconds)));
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! The form of a time in the protocol, such as `2026-05-01T09:30:00.123Z`.
 
-use crate::Timestamp;
+use crate::timestamp::Timestamp;
 use arrayvec::ArrayString;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,7 +1,9 @@
 //! Time zones: the one in which a client's user lives, and the IANA database.
 
+use crate::clock;
 use crate::names::quote;
-use crate::{ProtocolError, Timestamp, clock};
+use crate::protocol::error::ProtocolError;
+use crate::timestamp::Timestamp;
 use jiff::ZonedDateTime;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use std::sync::Arc;

@@ -388,11 +388,12 @@ mod tests {
                     .agent("test")
                     .echo(false)
                     .heartbeat(Some(30))
+                    .time_zone(Some("Asia/Tokyo"))
                     .reconnect(false),
                 true
             )),
             "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\
-             \"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
+             \"tz\":\"Asia/Tokyo\",\"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
         );
         assert_eq!(
             text(CommandLine::serve("add", "").finish(Some(1))),

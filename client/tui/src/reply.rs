@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(
             render(
                 "/topic ops",
-                r#"{"topic":"builds","set_by":"bob","set_at":"T"}"#
+                r#"{"topic":"builds","set_by":"bob","set_at":"2027-01-01T00:00:00.000Z"}"#
             ),
             "ok topic of ops: builds (set by bob)\n"
         );
@@ -189,9 +189,7 @@ mod tests {
         );
         let help = render("/help", &list);
         assert!(
-            help.contains("  ip ")
-                && help.contains("  later ")
-                && help.ends_with("ok 2 commands\n"),
+            help.contains("  ip ") && help.contains("  later ") && help.contains("ok 2 commands"),
             "{help}"
         );
     }

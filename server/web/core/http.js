@@ -94,9 +94,8 @@ export async function endSession(token) {
       redirect: "error",
       signal: AbortSignal.timeout(LOGOUT_TIMEOUT_MS),
     });
-    const reply = await response.json();
     // The hub asks for a login if the session is already over.
-    return response.ok || reply.reason === "login-required";
+    return response.ok || response.headers.get("Hubbub-Login") === "required";
   } catch {
     return false;
   }

@@ -3,6 +3,8 @@
 //! The parsers, `help`, completion and the protocol reference are all derived from [`COMMANDS`]. A
 //! parsed [`Command`] borrows its arguments from the read buffer.
 
+pub use super::argument::{Arg, ArgKind, Arguments};
+
 use crate::encoding::json;
 use crate::names::{closest_match, quote};
 use crate::protocol::access::SubjectKind;
@@ -13,37 +15,6 @@ use crate::protocol::spec::{
     ContactSpec, Key, MonitorSpec, PolicySpec, RotationSpec, RouteSpec, SilenceSpec, Spec,
 };
 use std::borrow::Cow;
-
-/// The syntax of a command argument.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ArgKind {
-    /// A single word in text; a string or number in JSON.
-    Word,
-    /// One of a fixed set of words. In text, an optional choice may be omitted even if other
-    /// arguments follow.
-    Choice(&'static [&'static str]),
-    /// All remaining words in text; a string or an array of strings in JSON.
-    Words,
-    /// The rest of the line in text; a string in JSON.
-    RestOfLine,
-    /// A payload: the rest of the line in text; any value in JSON.
-    Data,
-    /// A `name=VALUE` option in text; a string or number in JSON.
-    Flag,
-    /// An argument that the text encoding does not support.
-    JsonOnly,
-}
-
-/// The declaration of a command argument.
-#[derive(Debug, Clone, Copy)]
-pub struct Arg {
-    /// The argument's JSON key.
-    pub name: &'static str,
-    /// The argument's syntax.
-    pub kind: ArgKind,
-    /// Whether the command is rejected if the argument is missing.
-    pub required: bool,
-}
 
 /// The access that a caller needs for a command, checked before the command runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -801,21 +772,6 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Like [`Command::words`], but also accepts a number or a Boolean, and splits a text only if
-    /// the argument is [`ArgKind::Words`].
-    pub(crate) fn values(&self, name: &str) -> Result<Vec<Cow<'a, str>>, ProtocolError> {
-        let is_words = |arg: &Arg| arg.name == name && arg.kind == ArgKind::Words;
-        match self.value(name) {
-            Some(Value::Text(text)) if !self.spec.args.iter().any(is_words) => {
-                Ok(vec![text.into()])
-            }
-            Some(Value::Json(raw)) if !raw.starts_with(['"', '[', '{', 'n']) => {
-                Ok(vec![raw.into()])
-            }
-            _ => self.words(name),
-        }
-    }
-
     /// Rejects a `get …` alias that has a value, and a `set …` alias that lacks one. `spelling` is
     /// the command name as the client sent it.
     #[cold]
@@ -847,6 +803,27 @@ impl<'a> Command<'a> {
 
     fn invalid_argument(&self, name: &str, expected: &str, actual: &str) -> ProtocolError {
         ProtocolError::bad_argument(format!("{name} must be {expected}, not {}", quote(actual)))
+    }
+}
+
+impl Arguments for Command<'_> {
+    fn has(&self, name: &str) -> bool {
+        Command::has(self, name)
+    }
+
+    /// Like [`Command::words`], but also accepts a number or a Boolean, and splits a text only if
+    /// the argument is [`ArgKind::Words`].
+    fn values(&self, name: &str) -> Result<Vec<Cow<'_, str>>, ProtocolError> {
+        let is_words = |arg: &Arg| arg.name == name && arg.kind == ArgKind::Words;
+        match self.value(name) {
+            Some(Value::Text(text)) if !self.spec.args.iter().any(is_words) => {
+                Ok(vec![text.into()])
+            }
+            Some(Value::Json(raw)) if !raw.starts_with(['"', '[', '{', 'n']) => {
+                Ok(vec![raw.into()])
+            }
+            _ => self.words(name),
+        }
     }
 }
 

@@ -1,9 +1,9 @@
 //! The replies to the commands for conversations, and the changes that the hub announces to an
 //! account's devices.
 
-use crate::Timestamp;
 use crate::message::id::MessageId;
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The messages of a conversation that notify its reader.

@@ -8,6 +8,8 @@ use crate::message::headers::Headers;
 use crate::message::id::{MessageId, Seq};
 use crate::message::notification::Notification;
 use crate::protocol::error::ProtocolError;
+use crate::rfc3339::Rfc3339;
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -145,8 +147,8 @@ fn is_zero(attempt: &u32) -> bool {
 
 impl Message {
     /// Parses [`Message::at`], which stays text because most messages are only passed on.
-    pub fn time(&self) -> Option<crate::Timestamp> {
-        crate::Rfc3339::parse(&self.at)
+    pub fn time(&self) -> Option<Timestamp> {
+        Rfc3339::parse(&self.at)
     }
 
     /// Copies a borrowed message. Returns `None` if its payload is invalid JSON.

@@ -89,7 +89,7 @@ pub enum WarningCode {
     PagesNobody,
     /// Fewer people can be paged than a policy names, or other people than before.
     Coverage,
-    /// A silence holds pages back, or no longer does.
+    /// A silence holds pages back.
     Silence,
     /// The command has no effect, or not the one that it appears to have.
     NoEffect,

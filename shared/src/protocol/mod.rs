@@ -1,6 +1,7 @@
 //! The native protocol: commands, replies, events, errors, limits and ACL rules.
 
 pub mod access;
+mod argument;
 pub mod command;
 pub mod conversation;
 pub mod delivery;

@@ -4,8 +4,8 @@
 use super::delivery::{Conditions, TargetStatus};
 use super::feedback::Feedback;
 use super::spec::{ContactSpec, PolicySpec, RotationSpec};
-use crate::Timestamp;
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

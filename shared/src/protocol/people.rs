@@ -1,8 +1,8 @@
 //! The replies to the commands for people, invitations and private channels.
 
 use super::feedback::Feedback;
-use crate::Timestamp;
 use crate::rfc3339::Rfc3339;
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// An account, as other users see it.

@@ -3,7 +3,6 @@
 //! The server serializes these types and the client library deserializes them.
 //! [`crate::encoding::text`] renders their text form.
 
-use crate::Timestamp;
 use crate::fingerprint::Fingerprint;
 use crate::message::headers::Headers;
 use crate::message::id::{MessageId, Seq};
@@ -26,6 +25,7 @@ use crate::protocol::people::{
 use crate::protocol::report::ReportReply;
 use crate::protocol::security::{RecoveryCodesReply, RekeyReply, TotpSetupReply};
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
+use crate::timestamp::Timestamp;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;

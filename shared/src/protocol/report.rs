@@ -1,8 +1,8 @@
 //! The reply to `report`: the alerts and pages of a period, by escalation policy.
 
 use super::feedback::Feedback;
-use crate::Timestamp;
 use crate::rfc3339::OptionalRfc3339;
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 

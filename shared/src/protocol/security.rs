@@ -1,8 +1,8 @@
 //! The replies about second factors and the hub's keys.
 
 use super::feedback::Feedback;
-use crate::Timestamp;
 use crate::rfc3339::Rfc3339;
+use crate::timestamp::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The reply to `totp setup`. The hub stores nothing until `totp on`.

@@ -169,9 +169,11 @@ fn several_alerts_are_acknowledged_and_resolved() {
     assert_eq!(changed("alerts resolve 4 5"), "c in dev, ops in dev");
 
     run(&hub, "alert dev --key c down").ok();
+    let late = run(&hub, "ack 4");
+    assert_eq!(late.ok(), "alert c in dev was already resolved by ann\n");
     assert_eq!(
-        run(&hub, "ack 4").ok(),
-        "alert c in dev was already resolved by ann; a new one is open, with the ID 8\n"
+        late.stderr,
+        "* warning: a new alert is open, with the ID 8\n"
     );
     assert_eq!(changed("ack"), "c in dev");
 }
@@ -209,7 +211,7 @@ fn monitor_of_a_web_address_is_refused() {
     ] {
         let refused = add(address);
         let error = refused.failed(EXIT_REJECTED);
-        assert!(error.contains("--probe https://"), "{address}: {error}");
+        assert!(error.contains("as its probe"), "{address}: {error}");
     }
     for name in [
         "backups.db",
@@ -316,7 +318,7 @@ fn routes_are_managed_without_login_on_local_hub() {
     add.feed(start_webhook(&["204 No Content", "403 Forbidden"]) + "\n");
     let added = add.finish();
     assert!(
-        added.ok().contains("(priority=4)\nsecret: whsec_"),
+        added.ok().contains("set priority to high\nsecret: whsec_"),
         "{added:?}"
     );
 

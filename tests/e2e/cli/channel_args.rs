@@ -9,7 +9,7 @@ use serde_json::json;
 /// Each subcommand that takes a channel, and text in its output that shows that it has used the right
 /// one. `{}` stands for the channel and `ID` for a message in it. The rows depend on their order.
 const SUBCOMMANDS: &[(&str, &str)] = &[
-    ("create {} --keep 1d", "{} is durable"),
+    ("create {} --keep 1d", "{} already exists; it is durable"),
     ("topic {} doors", "doors"),
     ("channels {}", "doors"),
     ("pub {} ajar", "published to {}"),
@@ -108,7 +108,7 @@ fn check_subcommands(spelling: impl Fn(&Hub, &str) -> String) {
             // There, a URL is more likely a site to be watched.
             url if url.starts_with("http") && line.starts_with("monitor add") => {
                 ann.call("monitor add home.door every=1d").ok();
-                output.contains("--probe https://")
+                output.contains("as its probe")
             }
             _ if line.starts_with("alerts escalate") => output.contains(expected),
             _ => finished.code == Some(0) && output.contains(&expected.replace("{}", "home.door")),

@@ -101,10 +101,10 @@ fn person_adds_and_verifies_own_address_on_the_servers_machine() {
     let (_, body) = mail.split_once("\n\n").unwrap();
     let mut numbers = body.split(|c: char| !c.is_ascii_digit());
     let code = numbers.find(|digits| digits.len() == 6).expect(&mail);
-    terminal.wait_for_text("(after=5m), not verified");
+    terminal.wait_for_text("not verified; set after to 5m");
     terminal.wait_for_text("Code (or press Enter");
     terminal.type_line(code);
-    terminal.wait_for_text("(after=5m), verified");
+    terminal.wait_for_text("ann@example.org, verified");
     assert_eq!(terminal.exit_code(), 0);
 
     let list = run(&hub, "contact list --json", "").json();
@@ -199,7 +199,7 @@ fn override_is_the_users_own_and_times_are_in_their_zone() {
     let expected = "bob is on call from Sat 10 Jan 2060 at 03:00 JST until";
     assert!(added.ok().contains(expected), "{added:?}");
     let oncall = bob(&["oncall", "--at", "2060-01-10T03:30"]);
-    let expected = "rotation ops: bob until Sat 10 Jan 2060 04:00 JST, cannot be paged";
+    let expected = "rotation ops: bob until Sat 10 Jan 2060 at 04:00 JST, cannot be paged";
     assert!(oncall.ok().contains(expected), "{oncall:?}");
 
     assert!(bob(&["rotation", "list"]).ok().contains("override 1: bob"));

@@ -111,7 +111,10 @@ fn json_output_matches_hub_reply() {
     assert_eq!(run_json(&hub, &["stats"])["pid"], hub.process().0);
     assert_eq!(run_json(&hub, &["topic", "ops"])["set_by"], "bob");
     assert_eq!(run_json(&hub, &["reverse", "abc"]), json!({"text": "cba"}));
-    assert_eq!(run_json(&hub, &["create", "fresh"]), json!({}));
+    assert_eq!(
+        run_json(&hub, &["create", "fresh"]),
+        json!({"summary": "created fresh"})
+    );
     assert_eq!(run_json(&hub, &["ping", "--count", "1"])["n"], 1);
     assert_eq!(
         run_json(&hub, &["request", "echo", "[1, 2]"]),
@@ -150,11 +153,11 @@ fn single_results_are_printed_as_lines() {
     );
     assert_eq!(
         hubbub(&hub, ["create", "alerts", "keep=1d", "what", "broke"]).ok(),
-        "alerts is durable, with the retention 1d\n"
+        "created alerts; it is durable, with the retention 1d\n"
     );
     assert_eq!(
         hubbub(&hub, ["create", "alerts", "--keep", "2d"]).ok(),
-        "alerts is durable, with the retention 2d\n"
+        "alerts already exists; it is durable, with the retention 2d\n"
     );
     assert!(
         hubbub(&hub, ["topic", "alerts"])

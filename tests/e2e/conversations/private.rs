@@ -34,7 +34,10 @@ fn only_members_use_private_channel(storage: &Storage) {
 
     assert_eq!(
         *ann.call("private create leads Bob").json(),
-        json!({"channel": "leads", "private": true, "owner": "ann", "members": ["ann", "bob"]})
+        json!({
+            "channel": "leads", "private": true, "owner": "ann", "members": ["ann", "bob"],
+            "summary": "leads is private: @ann @bob"
+        })
     );
     let row = bob.call("channels leads").json()["channels"][0].clone();
     assert_eq!(

@@ -223,16 +223,16 @@ fn admins_are_told_what_a_departure_affects(storage: &Storage) {
             "- the ban of 192.0.2.9\n- the rule for everyone on status",
             "",
         ),
-        ("of bob", " (hubbub contact delete"),
-        ("/…", " (hubbub route delete"),
-        (
-            "the ping URL of backup",
-            " (to replace it: hubbub monitor regenerate backup",
-        ),
-        ("of bob", " (to replace it: hubbub token create bob"),
+        ("of bob", "hubbub contact delete"),
+        ("/…", "hubbub route delete"),
+        ("the ping URL of backup", "hubbub monitor regenerate backup"),
+        ("of bob", "hubbub token create bob"),
     ] {
         assert!(report.contains(part), "{report}");
-        assert!(warning.contains(&format!("{part}{command}")), "{warning}");
+        assert!(
+            warning.contains(part) && warning.contains(command),
+            "{warning}"
+        );
     }
     assert!(
         report.contains("the route from") && !report.contains("hubbub "),

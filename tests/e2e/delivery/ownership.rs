@@ -23,7 +23,7 @@ fn admin_takes_channel_over_by_setting_retention() {
     eve.call("create audit keep=1d").ok();
     assert_owned_by_eve(&mut f, "create audit");
     let reply = f.run("create audit keep=1d");
-    assert_eq!(reply["warning"], "you have taken it over from eve");
+    assert_eq!(reply["warning"], "you have taken audit over from eve");
     f.hub.wait_for_log("taken over from eve");
     eve.call("create leads keep=1d").ok();
     f.run("private create leads eve");
@@ -127,10 +127,10 @@ fn work_queue_is_not_adopted() {
 #[test]
 fn create_reports_existing_channel() {
     let (mut f, _) = start();
-    assert_eq!(f.run("create new"), json!({}));
+    assert_eq!(f.run("create new"), json!({"summary": "created new"}));
     f.run("publish used x");
     for command in ["create new", "create used"] {
-        assert_eq!(f.run(command), json!({"existed": true}));
+        assert_eq!(f.run(command)["existed"], true);
     }
 }
 

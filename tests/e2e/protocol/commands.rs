@@ -358,10 +358,10 @@ fn errors_have_code_and_explanation(encoding: Encoding) {
         ("shutdown", "not-allowed", "operator"),
         ("operator wrong", "not-allowed", "operator.token"),
         ("welcome scope=server hi", "not-allowed", "operator"),
-        (&format!("create big {long}"), "too-large", "1024"),
-        (&format!("topic ops {long}"), "too-large", "1024"),
-        (&format!("welcome {long}"), "too-large", "1024"),
-        (&format!("serve big {long}"), "too-large", "1024"),
+        (&format!("create big {long}"), "too-large", "too long by 76"),
+        (&format!("topic ops {long}"), "too-large", "too long by 76"),
+        (&format!("welcome {long}"), "too-large", "too long by 76"),
+        (&format!("serve big {long}"), "too-large", "too long by 76"),
     ];
 
     let mut failures = Vec::new();

@@ -177,7 +177,7 @@ fn quit_waits_for_earlier_replies(encoding: Encoding) {
     assert_eq!(replies.len(), 3, "{replies:?}");
     let last = replies[2].as_str();
     assert!(
-        matches!(last, "ok bye" | r#"{"re":2,"ok":{}}"#),
+        matches!(last, "ok bye" | r#"{"re":2,"ok":{"summary":"bye"}}"#),
         "{replies:?}"
     );
 }

@@ -208,6 +208,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
 
     for undo in [
         "DROP TABLE quota_use",
+        "ALTER TABLE conversation DROP COLUMN unmuted",
         "ALTER TABLE destination DROP COLUMN is_partial",
         "ALTER TABLE destination DROP COLUMN dropped",
         "ALTER TABLE destination DROP COLUMN dropped_ms",

@@ -252,7 +252,7 @@ fn page_rings_in_both_interfaces_without_joining_its_channel() {
     wait_for_sidebar_entry(&full, 2, "ops");
 
     plain.type_line(&format!("/contact delete {contact} dry_run=on"));
-    plain.wait_for_text("ok preview, nothing was deleted");
+    plain.wait_for_text("ok would delete");
 
     ann.call("alert open db key=db1 disk full").ok();
     for terminal in [&full, &plain] {

@@ -41,9 +41,14 @@ fn token_that_cannot_publish_says_so(world: &World) {
         ("can=write=builds.>", None),
     ] {
         let created = f.run(&format!("token create bot {options}"));
-        assert_eq!(created["warning"].as_str(), warning.as_deref(), "{options}");
+        let sentence = warning.as_ref().map(|lack| format!("the token {lack}"));
+        assert_eq!(
+            created["warning"].as_str(),
+            sentence.as_deref(),
+            "{options}"
+        );
         let listed = listed_warning(&mut f, "tokens", "id", &created["id"]);
-        assert_eq!(listed, created["warning"]);
+        assert_eq!(listed.as_str(), warning.as_deref());
     }
     assert!(listed_warning(&mut f, "rules", "subject", &"board".into()).is_string());
     assert!(f.run("token create root can=write=board")["warning"].is_null());

@@ -48,7 +48,7 @@ fn clients_are_listed_with_their_servers() {
         let row = |name: &str, server: &str| {
             format!(
                 concat!(
-                    r#"{{"client_id":"c","name":"{}","ip":"::1","port":1,"connected_at":"T","#,
+                    r#"{{"client_id":"c","name":"{}","ip":"::1","port":1,"connected_at":"2027-01-01T00:00:00.000Z","#,
                     r#""duration_s":1,"server":"{}","encoding":"json","channels":["ops"],"#,
                     r#""welcome":null}}"#
                 ),

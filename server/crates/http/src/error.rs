@@ -8,7 +8,7 @@ use std::borrow::Cow;
 /// The code of a database failure.
 const STORAGE: u32 = 50701;
 
-/// The body of an error response.
+/// The body of an error response. Home Assistant's client rejects any further key.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Error")]
 pub(crate) struct ErrorBody<'a> {
@@ -18,9 +18,6 @@ pub(crate) struct ErrorBody<'a> {
     http: u32,
     /// A human-readable explanation.
     error: &'a str,
-    /// The cause of a denial, if the hub gives one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<DenialReason>,
 }
 
 /// An error that is returned to the client as an HTTP response.
@@ -84,7 +81,6 @@ impl HttpError {
             code: self.code,
             http: self.status().into(),
             error: &self.message,
-            reason: self.reason,
         }
     }
 

@@ -6,6 +6,7 @@ use futures::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hubbub_broker::{CommandResult, HttpReply};
+use hubbub_shared::DenialReason;
 use hyper::StatusCode;
 use hyper::body::Frame;
 use hyper::header::{self, HeaderValue, IntoHeaderName};
@@ -103,7 +104,10 @@ pub(super) fn error(error: &HttpError) -> Response {
 /// For endpoints with their own error format.
 pub(super) fn error_with_body(error: &HttpError, response: Response) -> Response {
     let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let response = response.with_status(status);
+    let mut response = response.with_status(status);
+    if error.reason == Some(DenialReason::LoginRequired) {
+        response = response.with_header("hubbub-login", "required");
+    }
     match (status, error.retry_after_s) {
         (StatusCode::METHOD_NOT_ALLOWED, _) => response.with_header(header::ALLOW, "POST, PUT"),
         (StatusCode::UPGRADE_REQUIRED, _) => response

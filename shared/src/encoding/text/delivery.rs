@@ -3,13 +3,13 @@
 //! Each private function writes the rows of one reply and returns the summary for its `ok` line.
 
 use super::rows::{RowWriter, field, list_summary, pluralize, quoted, remark};
+use crate::duration::format_seconds;
 use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, Conditions, DeliveryInfo, MonitorInfo, MonitorReply,
     MonitorsReply, ProvidersReply, RouteReply, RoutesReply, SilencesReply, TargetStatus, TestReply,
 };
-use std::time::Duration;
 
 /// Formats conditions as the options of a command, such as `priority=4 hours=08:00-22:00 tz=UTC`.
 /// Returns an empty string if there are none.
@@ -37,20 +37,6 @@ pub(super) fn status_fields(
         rows.time_field("error", status.last_error_at),
         remark(status.last_error.as_deref().unwrap_or_default())
     )
-}
-
-/// Formats a number of seconds exactly, in a form that commands accept, such as `1d12h`.
-pub fn format_seconds(seconds: u64) -> String {
-    let days = seconds / 86_400;
-    let rest = Duration::from_secs(seconds % 86_400);
-    let rest = humantime::format_duration(rest)
-        .to_string()
-        .replace(' ', "");
-    match (days, rest.as_str()) {
-        (0, _) => rest,
-        (_, "0s") => format!("{days}d"),
-        _ => format!("{days}d{rest}"),
-    }
 }
 
 /// Formats the duration of a run, such as `250ms` or `1m30s`.
@@ -318,25 +304,4 @@ fn conditions_field(monitor: &MonitorInfo, name: &str, is_warning: bool) -> Stri
     let conditions = conditions.filter(|it| it.is_warning == is_warning);
     let text = Vec::from_iter(conditions.map(|it| it.condition.as_str())).join(" and ");
     field(name, (!text.is_empty()).then(|| quoted(&text)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn formatted_seconds_parse_to_the_same_duration() {
-        for (seconds, text) in [
-            (0, "0s"),
-            (90, "1m30s"),
-            (129_600, "1d12h"),
-            (3_456_000, "40d"),
-        ] {
-            assert_eq!(format_seconds(seconds), text);
-            assert_eq!(
-                crate::duration::parse(text),
-                Ok(Duration::from_secs(seconds))
-            );
-        }
-    }
 }

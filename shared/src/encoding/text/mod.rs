@@ -26,7 +26,8 @@ use crate::protocol::event::Message;
 use crate::protocol::reply::{
     AccessReply, ClientInfo, CommandHelp, HelpReply, HistoryReply, Reply, SearchReply,
 };
-use crate::{Rfc3339, Timestamp};
+use crate::rfc3339::Rfc3339;
+use crate::timestamp::Timestamp;
 use std::borrow::Cow;
 use std::fmt::NumBuffer;
 

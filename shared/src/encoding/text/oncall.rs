@@ -2,10 +2,11 @@
 //!
 //! Each private function writes the rows of one reply and returns the summary for its `ok` line.
 
-use super::delivery::{format_conditions, format_seconds, status_fields};
+use super::delivery::{format_conditions, status_fields};
 use super::rows::{
     RowWriter, field, list_summary, pluralize, quoted, text_if, with_omission_notes,
 };
+use crate::duration::format_seconds;
 use crate::protocol::oncall::{
     ContactInfo, ContactReply, ContactsReply, OncallReply, PoliciesReply, PolicyInfo, PolicyReply,
     RecipientInfo, RotationInfo, RotationReply, RotationsReply, ShiftInfo, StepInfo,

@@ -1,7 +1,7 @@
 //! The text form of the reply to `report`.
 
-use super::delivery::format_seconds;
 use super::rows::{RowWriter, list_summary, pluralize, quoted, remark};
+use crate::duration::format_seconds;
 use crate::protocol::report::{PolicyReport, ReportReply};
 
 /// Returns a line for each of a policy's response times, such as `time to acknowledge: median 4m,

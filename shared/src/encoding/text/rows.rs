@@ -1,9 +1,9 @@
 //! The building blocks of text replies: rows, counts and quoted names.
 
-use crate::Timestamp;
 use crate::encoding::escape::push_escaped;
 use crate::protocol::event::Message;
 use crate::protocol::feedback::Feedback;
+use crate::timestamp::Timestamp;
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::time::Duration;

@@ -243,7 +243,7 @@ proptest! {
         prop_assert_eq!(line_prefixes(&Outgoing::Published(None, &channel, published)), ["ok"]);
 
         let client = json!({
-            "client_id": "c", "name": name, "ip": "::1", "port": 1, "connected_at": "2026",
+            "client_id": "c", "name": name, "ip": "::1", "port": 1, "connected_at": "2026-01-01T00:00:00Z",
             "duration_s": 1.0, "server": "alpha", "encoding": "text", "channels": [channel],
             "welcome": text, "reason": text,
         });
@@ -256,7 +256,7 @@ proptest! {
             "p50_us": 1, "p99_us": 1,
         });
         let channel_info = json!({
-            "name": channel, "topic": text, "subscribers": 1, "messages": 1, "created_at": "2026",
+            "name": channel, "topic": text, "subscribers": 1, "messages": 1, "created_at": "2026-01-01T00:00:00Z",
         });
         for list in [
             Reply::Clients(list_reply("clients", client.clone())),

@@ -1,7 +1,7 @@
 //! The declaration of one option.
 
 use super::value::{OFF, OptionValue};
-use crate::protocol::command::ArgKind;
+use crate::protocol::argument::ArgKind;
 use std::borrow::Cow;
 
 /// How many values an option has.

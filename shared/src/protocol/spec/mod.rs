@@ -17,7 +17,7 @@ pub use self::paging::{
 };
 pub use self::value::{OFF, Priority, Seconds};
 
-use crate::protocol::command::Command;
+use crate::protocol::argument::Arguments;
 use crate::protocol::error::ProtocolError;
 use std::borrow::Cow;
 
@@ -33,7 +33,7 @@ pub trait Spec: Default {
     fn set(&mut self, key: &Key, values: &[Cow<'_, str>]) -> Result<(), String>;
 
     /// Applies the options that `command` gives. Fails with `bad-argument`.
-    fn patched(mut self, command: &Command<'_>) -> Result<Self, ProtocolError> {
+    fn patched(mut self, command: &impl Arguments) -> Result<Self, ProtocolError> {
         for key in Self::KEYS.iter().filter(|key| command.has(key.argument)) {
             let values = command.values(key.argument)?;
             // A list that cannot be empty is not given.
@@ -70,7 +70,7 @@ pub trait Spec: Default {
 
     /// Returns a clause that lists the options that `command` omits and that are as in `old`, if
     /// there are any.
-    fn kept_from(&self, old: &Self, command: &Command<'_>) -> Option<String> {
+    fn kept_from(&self, old: &Self, command: &impl Arguments) -> Option<String> {
         let mut kept = Vec::new();
         for key in Self::KEYS.iter().filter(|key| !command.has(key.argument)) {
             let values = self.get(key);

@@ -1,7 +1,7 @@
 //! The specs of monitors, and of the things that decide who is paged.
 
 use super::{Priority, Seconds, spec};
-use crate::protocol::command::ArgKind::{RestOfLine, Words};
+use crate::protocol::argument::ArgKind::{RestOfLine, Words};
 use crate::protocol::delivery::MonitorKind;
 
 spec! {

@@ -2,8 +2,8 @@
 
 use super::key::Shape;
 use crate::datetime;
+use crate::duration::format_seconds;
 use crate::duration::{self, YEAR_S, whole_months};
-use crate::encoding::text::delivery::format_seconds;
 use crate::message::notification::{PRIORITIES, parse_priority};
 use crate::names::quote;
 use serde::{Deserialize, Serialize};

@@ -279,6 +279,24 @@ fn each_mistake_has_its_line_and_nothing_changes() {
 }
 
 #[test]
+fn repeated_typo_is_reported_briefly() {
+    let hub = Hub::start();
+    for (option, message) in [
+        ("evry = '1d'", "did you mean every?"),
+        ("every = '1x'", "every must be"),
+    ] {
+        let table = |number| format!("[[monitor]]\nchannel = 'site.n{number}'\n{option}\n");
+        let file = String::from_iter((0..30_000).map(table));
+        let refused = run(&hub, "diff hub.toml", &file, &[]);
+        let report = refused.failed(EXIT_USAGE);
+        assert!(
+            report.contains(message) && report.lines().count() < 25,
+            "{report}"
+        );
+    }
+}
+
+#[test]
 fn removed_option_returns_to_its_default() {
     let hub = team_hub(&[
         "create ops keep=90d Builds",

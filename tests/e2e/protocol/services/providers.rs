@@ -449,8 +449,6 @@ fn client_can_call_own_service() {
         client.reply("request or respond").lines().to_vec(),
     ];
     replies.sort();
-    assert_eq!(
-        replies,
-        [vec!["ok".to_owned()], vec!["ok think: 42".to_owned()]]
-    );
+    assert!(replies[0][0].starts_with("ok responded"), "{replies:?}");
+    assert_eq!(replies[1], ["ok think: 42"]);
 }

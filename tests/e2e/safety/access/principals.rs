@@ -267,8 +267,8 @@ fn ban_or_demotion_names_tokens_issued_by_admin() {
 
         let reply = operator.call(revocation);
         let warning = reply.json()["warning"].as_str().unwrap();
-        let (_, rest) = warning.split_once("then hubbub ").expect(warning);
-        let (command, _) = rest.split_once(')').unwrap();
+        let (_, rest) = warning.split_once("&& hubbub ").expect(warning);
+        let command = rest.split(['\n', ';']).next().unwrap();
         eve.call("ping").ok();
 
         operator.call(command).ok();

@@ -240,7 +240,7 @@ fn pending_requests_and_services_share_one_memory_quota() {
 fn upload_evicts_only_files_of_same_account() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--files", "100KiB"]);
     let put = |token: &str, to: &str, size| {
-        hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0xff; size])
+        hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0; size])
     };
     let upload = |token: &str| {
         put(token, "ops", 20_000).ok()["attachment"]["url"]

@@ -63,7 +63,7 @@ fn message_is_committed_before_ack_and_delivery(storage: &Storage) {
     let hub = start(storage);
     let script = "
         bob> create alerts keep=30d what went wrong
-        bob= ok created alerts
+        bob= ok created alerts; it is durable, with the retention 30d
         eve> subscribe alerts audit.logins
         eve= ok subscribed to alerts audit.logins
         bob> publish alerts disk full

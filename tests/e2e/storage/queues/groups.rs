@@ -121,7 +121,7 @@ fn dead_letters_are_retried_once_and_only_by_their_group(storage: &Storage) {
     let retry = Program::hubbub(&hub, ["groups", "--retry", "workers", "jobs"]).finish();
     assert_eq!(
         retry.ok(),
-        "retried 1 dead letter of group workers on jobs\n"
+        "retried 1 dead letter of the group workers of jobs\n"
     );
     let job = settle_next(&mut worker, "ack");
     let fields = ["channel", "data", "headers", "attempt"].map(|field| job.get(field).clone());

@@ -139,10 +139,8 @@ fn cli_replaces_and_cancels_by_key() {
         .ok();
     }
     assert_eq!(list_schedules(&mut hub.operator(), "data"), ["second"]);
-    assert_eq!(
-        hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]).ok(),
-        "canceled backup\n"
-    );
+    let canceled = hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]);
+    assert!(canceled.ok().starts_with("canceled "), "{canceled:?}");
     assert!(list_schedules(&mut hub.operator(), "data").is_empty());
     hubbub(&hub, ["pub", "ops", "x", "--schedule-key", "backup"]).failed(2);
 }

@@ -389,7 +389,7 @@ fn unknown_people_zones_and_times_are_rejected_with_an_example(world: &World) {
             "such as ann",
         ),
         (&format!("contact add person=nemo {url}"), "such as ann"),
-        ("policy set ops rotation:nemo", "rotation set ops"),
+        ("policy set ops rotation:nemo", "no rotation named"),
         ("policy set ops ann", "person:ann"),
         ("policy set ops ops", "rotation:ops"),
         ("policy set ops 5m=ops+1", "rotation:ops+1"),

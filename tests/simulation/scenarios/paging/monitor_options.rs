@@ -8,6 +8,7 @@ simulate!(
     new_warning_keeps_the_condition_and_its_alert,
     option_takes_those_that_depend_on_it_along,
     secrets_stay_with_their_host,
+    every_option_outlasts_a_change_of_another,
     replace_states_everything,
     concurrent_changes_are_both_kept,
     strangers_learn_nothing_of_the_options,
@@ -78,6 +79,33 @@ fn secrets_stay_with_their_host(world: &World) {
     assert_eq!(reply["monitor"]["spec"], spec);
     let summary = reply["summary"].to_string();
     assert!(summary.contains("removed header X-Key; removed insecure; kept every 30s"));
+}
+
+fn every_option_outlasts_a_change_of_another(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let conditions = r#"expect="ms < 900" warn="ms < 500" for=5m"#;
+    let url = Receiver.url("web");
+    for (channel, options) in [
+        (
+            "job",
+            "kind=activity cron=@daily tz=Asia/Tokyo grace=2h".to_owned(),
+        ),
+        (
+            "rooms.*",
+            format!("every=1h exclude=rooms.hall,#rooms.a/b {conditions}"),
+        ),
+        (
+            "web",
+            format!("probe={url}?key=1 header=A:b insecure=on every=30s {conditions}"),
+        ),
+    ] {
+        let before = f.run(&format!("monitor add {channel} {options}"));
+        let after = f.run(&format!("monitor add {channel} priority=max"));
+        let mut expected = before["monitor"]["spec"].clone();
+        expected["priority"] = "max".into();
+        assert_eq!(after["monitor"]["spec"], expected);
+        assert_eq!(after["ping_url"], before["ping_url"]);
+    }
 }
 
 fn replace_states_everything(world: &World) {

@@ -140,8 +140,8 @@ fn conditions_select_messages_and_alerts(world: &World) {
     assert_eq!(f.sent(&high), ["alert.opened worse"]);
     assert_eq!(f.sent(&pager), ["alert.opened worse"]);
 
-    // Adding a route again replaces its conditions. The alert has outlasted the quiet hours.
-    assert_eq!(f.webhook("ops", "asleep", "").id, asleep.id);
+    // Adding a route again changes its conditions. The alert has outlasted the quiet hours.
+    assert_eq!(f.webhook("ops", "asleep", "hours=off").id, asleep.id);
     assert_eq!(summary(&f.next(&asleep)), "alert.opened worse");
     assert_eq!(f.sent(&asleep), NOTHING);
 }

@@ -296,7 +296,7 @@ fn override_keeps_the_hours_unless_it_would_do_nothing(world: &World) {
         .operator
         .call("rotation override ops cat hours=8-9")
         .error();
-    assert!(message.contains("hours=off"), "{message}");
+    assert!(message.contains("covers all hours"), "{message}");
 }
 
 fn next_person_is_the_one_whom_oncall_shows(world: &World) {

@@ -14,7 +14,8 @@ use hubbub_console::output::{Output, print_feedback, print_notice, print_result}
 use hubbub_console::prompt;
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
-use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
+use hubbub_shared::duration::format_seconds;
+use hubbub_shared::encoding::text::delivery::format_conditions;
 use hubbub_shared::protocol::spec::ContactSpec;
 use serde::Serialize;
 use serde_json::json;

@@ -22,7 +22,7 @@ use hubbub_console::table::or_dash;
 use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
 use hubbub_shared::Timestamp;
-use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::duration::format_seconds;
 use serde_json::Value;
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! `hubbub oncall`: shows who is on call, whom an alert would page, and what is wrong with that.
 
 use crate::commands::messaging::publish::parse_priority;
+use crate::commands::messaging::schedules::check_time;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::Args;
 use console::measure_text_width;
@@ -32,7 +33,7 @@ pub(crate) struct OncallArgs {
     #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
     priority: Option<String>,
     /// A time in your zone, such as 'tomorrow 9:30' or 2027-01-08T18:00 [default: now]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = check_time)]
     at: Option<String>,
 }
 

@@ -3,6 +3,7 @@
 //! Multiple messages are pipelined, and a final flush confirms that all were accepted. After a
 //! reconnect, the client library resends unacknowledged messages.
 
+use super::schedules::check_time;
 use crate::commands::messaging::attachment::{file_name, upload};
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::schedules::{self, ScheduleRequest};
@@ -106,7 +107,7 @@ pub(crate) struct PubArgs {
     #[arg(long, short = 'i', value_name = "DURATION", value_parser = parse_duration)]
     interval: Option<Duration>,
     /// Schedule the message for a local time, such as 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = check_time)]
     #[arg(conflicts_with_all = ["count", "interval"], group = "later")]
     at: Option<String>,
     /// Schedule the message after a delay, such as 20m or 'two hours'

@@ -61,6 +61,14 @@ pub(crate) async fn schedule(
     .await
 }
 
+/// Checks the syntax of a time, which the hub resolves.
+pub(crate) fn check_time(text: &str) -> Result<String, String> {
+    match text.parse::<datetime::When>() {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(error.message.into_owned()),
+    }
+}
+
 /// Formats a time relative to now, in the local time zone.
 pub(crate) fn format_timestamp(at: Timestamp) -> String {
     let time = DateTime::from_timestamp_millis(at.unix_ms()).unwrap_or_default();

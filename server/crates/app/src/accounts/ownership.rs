@@ -165,7 +165,7 @@ pub(crate) fn check_reuse(
     Err(already_owned(
         &format!("the monitor of {}", existing.channel),
         &owner.to_string(),
-        "to take it over, use monitor regenerate first, which replaces its ping URL",
+        "to take it over, regenerate it first, which replaces its ping URL",
     ))
 }
 
@@ -179,7 +179,7 @@ impl Server {
         Err(already_owned(
             &format!("the private channel {channel}"),
             &owner.to_string(),
-            &format!("to take it over, use private remove {channel} {owner}"),
+            &format!("to take it over, remove {owner} from its members"),
         ))
     }
 

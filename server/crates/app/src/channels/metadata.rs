@@ -491,7 +491,7 @@ impl UpdatePlan {
             return Err(already_owned(
                 &stored.name,
                 owner,
-                "to take it over, use create with a retention, such as keep=30d or keep=none",
+                "to take it over, create it with a retention, such as 30d or none",
             ));
         }
 

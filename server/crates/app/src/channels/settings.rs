@@ -119,8 +119,7 @@ pub(super) async fn preview(
     let StoredChannel { name, metadata, .. } = &stored;
     if let Some(owner) = other_owner(call, &stored) {
         server.check_private_owner(&call.caller, name)?;
-        let remedy =
-            format!("to take it over, use create {name} with a retention, such as keep=30d");
+        let remedy = format!("to take it over, create {name} with a retention, such as 30d");
         return Err(already_owned(name, &owner, &remedy));
     }
 

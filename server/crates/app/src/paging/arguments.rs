@@ -5,7 +5,7 @@ use crate::context::{OwnedCall, Result, parse_time};
 use hubbub_auth::records::Account;
 use hubbub_broker::AccountId;
 use hubbub_shared::datetime::Tense;
-use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::duration::format_seconds;
 use hubbub_shared::names::{is_system_channel, quote, validate_channel_name};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::command::Command;

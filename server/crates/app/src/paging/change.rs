@@ -360,7 +360,7 @@ pub(super) fn summarize_changes(changes: &[String], is_dry_run: bool) -> Feedbac
     })
 }
 
-/// Says which options of a spec a command has changed, and which it has kept.
+/// Says which options of a spec a command has set or changed, and which it has kept.
 pub(super) fn describe_update<S: Spec>(old: &S, new: &S, command: &Command<'_>) -> Vec<String> {
     let mut clauses = new.changes_from(old);
     clauses.extend(new.kept_from(old, command));

@@ -284,7 +284,7 @@ fn switcher_collapses_machine_channels_and_creates_only_on_request() {
     let mut app = app_with_account();
     let channel = |name: String, followers: u64| {
         let info = json!({
-            "name": name, "topic": "", "subscribers": 0, "messages": 0, "created_at": "",
+            "name": name, "topic": "", "subscribers": 0, "messages": 0, "created_at": "2027-01-01T00:00:00.000Z",
             "followers": followers,
         });
         from_value(info).unwrap()

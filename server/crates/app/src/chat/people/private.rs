@@ -528,7 +528,7 @@ async fn describe_change(
         (true, []) => "private, without members".to_owned(),
         (true, members) => format!("private: @{}", members.join(" @")),
     };
-    reply.feedback = Feedback::new(format!("#{} is {status}", reply.channel)).with(warnings);
+    reply.feedback = Feedback::new(format!("{} is {status}", reply.channel)).with(warnings);
     Ok(reply)
 }
 

@@ -360,7 +360,7 @@ async fn annotate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let has_text = call.command().value("text").is_some();
     let note = admit_note(&call, &alert, if has_text { "text" } else { "note" })?;
     if note.is_none() {
-        let message = "a note needs a text, as in alert note ops key=db1 restarted the replica";
+        let message = "a note needs a text";
         return Err(ProtocolError::bad_argument(message));
     }
     add_note(&call, alert.id, note).await?;

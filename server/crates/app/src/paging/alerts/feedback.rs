@@ -27,7 +27,7 @@ pub(super) fn compose(action: AlertAction, reply: &AlertReply, zone: &ClientZone
         AlertAction::Note => Feedback::new(format!("added a note to {name}")),
         AlertAction::Set(_) | AlertAction::Escalate => {
             let warning = alert.successor_id.map(|id| {
-                let message = format!("a new one is open, with the ID {id}");
+                let message = format!("a new alert is open, with the ID {id}");
                 WarningCode::Remains.saying(message)
             });
             Feedback::new(describe_change(&name, reply, zone)).with(warning)

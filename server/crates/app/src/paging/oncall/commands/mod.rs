@@ -3,6 +3,7 @@
 pub(crate) mod policies;
 pub(crate) mod policy_warnings;
 pub(crate) mod rotations;
+mod specs;
 
 use super::coverage::{Coverage, Reach};
 use super::forecast::{Forecast, Observations, example_channel, is_shadowed};
@@ -244,7 +245,7 @@ impl<'a> Viewer<'a> {
             conditions: policy.filter.conditions(),
             repeat_s: policy.repeat_s,
             ack_timeout_s: policy.ack_timeout_s,
-            spec: self.call.is_admin().then(|| policies::spec(policy)),
+            spec: self.call.is_admin().then(|| specs::of_policy(policy)),
             steps: steps.collect(),
             unused: is_shadowed(self.coverage.table, policy, self.now),
         }
@@ -286,7 +287,7 @@ impl<'a> Viewer<'a> {
             start: TimeSpec::Once(rotation.start()).to_string(),
             tz: schedule.zone.name().to_owned(),
             hours: schedule.hours.map(|hours| hours.to_string()),
-            spec: self.call.is_admin().then(|| rotations::spec(rotation)),
+            spec: self.call.is_admin().then(|| specs::of_rotation(rotation)),
             applies_at: (applies_at > self.now).then_some(applies_at),
             shifts: shifts.collect(),
             overrides: overrides.collect(),

@@ -1,6 +1,7 @@
 //! The `policy` command.
 
 use super::rotations::{self, find_rotation};
+use super::specs::{self, format_step};
 use super::{Viewer, problem_warning};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
@@ -14,19 +15,19 @@ use crate::paging::time::check_plausible;
 use crate::paging::{arguments, lists};
 use hubbub_net::rt;
 use hubbub_shared::datetime::{Tense, When};
+use hubbub_shared::duration::format_seconds;
 use hubbub_shared::encoding::json;
-use hubbub_shared::encoding::text::delivery::{format_conditions, format_seconds};
+use hubbub_shared::encoding::text::delivery::format_conditions;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
-use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, literal, quote};
+use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
 use hubbub_shared::protocol::command::{Command, Value};
-use hubbub_shared::protocol::delivery::Conditions;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::{
     MAX_FIRST_PAGE_DELAY, MAX_POLICIES, MAX_POLICY_ITEMS, MIN_ALERT_REPEAT,
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_shared::protocol::spec::{OFF, PolicySpec, Priority, Seconds, Spec, split_step};
+use hubbub_shared::protocol::spec::{OFF, PolicySpec, Spec, split_step};
 use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Op, clock};
 use serde::Deserialize;
@@ -183,7 +184,7 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
             ..Policy::default()
         },
     };
-    let spec = spec(&policy).patched(command)?;
+    let spec = specs::of_policy(&policy).patched(command)?;
     apply_options(command, &spec, &draft.call.caller.zone, &mut policy)?;
 
     let mut parser = StepParser {
@@ -368,40 +369,6 @@ impl StepParser<'_, '_> {
                 Ok(Recipient::Target(-1 - index as DestinationId))
             }
         }
-    }
-}
-
-/// Returns the options of a policy. Each outside target is `target:ID`.
-pub(super) fn spec(policy: &Policy) -> PolicySpec {
-    let Conditions {
-        priority,
-        hours,
-        tz,
-    } = policy.filter.conditions();
-    let steps = policy.steps.iter();
-    PolicySpec {
-        channels: policy
-            .channels
-            .iter()
-            .map(|pattern| literal(pattern.as_str()))
-            .collect(),
-        priority: priority.map(Priority),
-        hours,
-        tz,
-        steps: steps
-            .map(|step| format_step(step, Recipient::to_string))
-            .collect(),
-        repeat: policy.repeat_s.map(Seconds),
-        ack_timeout: policy.ack_timeout_s.map(Seconds),
-    }
-}
-
-/// Formats a step as `policy set` takes it.
-fn format_step(step: &PolicyStep, recipient: impl Fn(&Recipient) -> String) -> String {
-    let recipients = Vec::from_iter(step.recipients.iter().map(recipient)).join(",");
-    match step.after_s {
-        0 => recipients,
-        after_s => format!("{}={recipients}", format_seconds(after_s)),
     }
 }
 

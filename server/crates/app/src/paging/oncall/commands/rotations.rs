@@ -1,5 +1,6 @@
 //! The `rotation` and `rotations` commands.
 
+use super::specs::{DEFAULT_SHIFT_S, default_hand_over};
 use super::{Viewer, view};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
@@ -13,8 +14,7 @@ use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
 use hubbub_shared::Timestamp;
 use hubbub_shared::datetime::When;
-use hubbub_shared::duration::whole_months;
-use hubbub_shared::encoding::text::delivery::format_seconds;
+use hubbub_shared::duration::format_seconds;
 use hubbub_shared::encoding::text::oncall::{unused_rotation, unused_warnings};
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::command::Command;
@@ -25,15 +25,10 @@ use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::protocol::spec::{OFF, RotationSpec, Seconds, Spec};
 use hubbub_shared::zone::ClientZone;
-use jiff::civil::Weekday;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time of day of a hand-over in a rotation without hours, in milliseconds since midnight.
-const DEFAULT_TIME_MS: i64 = 9 * 3_600_000;
-/// The default length of a shift, in seconds.
-const DEFAULT_SHIFT_S: u64 = 7 * 86_400;
 const MIN_SHIFT: Duration = Duration::from_secs(3_600);
 /// How long a rotation is paged alone if it is put first in the default policy, in seconds.
 const HEAD_START_S: u64 = 15 * 60;
@@ -298,37 +293,6 @@ fn parse_schedule(
         zone,
         hours,
     })
-}
-
-fn default_hand_over(every_s: u64, hours: Option<Hours>) -> TimeSpec {
-    let time_ms = hours.map_or(DEFAULT_TIME_MS, |hours| hours.start_ms());
-    match whole_months(every_s) {
-        // Monthly shifts begin on the first day of the month.
-        Some(_) => TimeSpec::Daily(time_ms),
-        None => TimeSpec::weekly(Weekday::Monday, time_ms),
-    }
-}
-
-/// Returns the options of a rotation's latest schedule.
-pub(super) fn spec(rotation: &Rotation) -> RotationSpec {
-    let RotationSchedule {
-        people,
-        every_s,
-        from,
-        zone,
-        hours,
-    } = rotation.schedule().0;
-    RotationSpec {
-        people: people
-            .iter()
-            .map(|person| person.name.to_string())
-            .collect(),
-        every: (*every_s != DEFAULT_SHIFT_S).then_some(Seconds(*every_s)),
-        from: (*from != default_hand_over(*every_s, *hours)).then(|| from.to_string()),
-        hours: hours.map(|hours| hours.to_string()),
-        tz: Some(zone.name().to_owned()),
-        start: Some(TimeSpec::Once(rotation.start()).to_string()),
-    }
 }
 
 fn parse_start(
