@@ -297,6 +297,22 @@ fn repeated_typo_is_reported_briefly() {
 }
 
 #[test]
+fn one_bad_condition_is_found_without_checking_every_monitor() {
+    let hub = Hub::start();
+    let table = |name: &str, condition| {
+        format!("[[monitor]]\nchannel = '{name}'\nexpect = '{condition}'\n")
+    };
+    let mut file = String::from_iter((0..30_000).map(|n| table(&format!("site.n{n}"), "temp < 8")));
+    file += &table("site.last", "temp <");
+    let refused = run(&hub, "diff hub.toml", &file, &[]);
+    assert!(
+        refused.failed(EXIT_USAGE).contains("hub.toml:90003: "),
+        "{refused:?}"
+    );
+    assert!(call(&hub, "stats")["bytes_in"].as_u64() < Some(100_000));
+}
+
+#[test]
 fn removed_option_returns_to_its_default() {
     let hub = team_hub(&[
         "create ops keep=90d Builds",

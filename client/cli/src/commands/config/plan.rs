@@ -13,6 +13,7 @@ use hubbub_client::reply::Done;
 use hubbub_console::exit::Failure;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::names::{Pattern, is_topic};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -84,7 +85,7 @@ impl Plan {
     ) -> Result<Plan, Failure> {
         let hub = &Snapshot::read(client).await?;
         let variables = Variables::read(file);
-        let mut planner = Planner {
+        let new_planner = || Planner {
             client,
             hub,
             checker: Checker::new(client, hub, file, &variables, should_prune),
@@ -95,7 +96,15 @@ impl Plan {
             plan: Plan::default(),
         };
 
-        planner.add_all(file, mistakes).await?;
+        // A generated file repeats a few sets of options, so one monitor of each finds a typo quickly.
+        let samples = sample_monitors(file);
+        if samples.len() < file.len() / 100 {
+            new_planner().add_all(&samples, mistakes).await?;
+        }
+        let mut planner = new_planner();
+        if mistakes.is_empty() {
+            planner.add_all(file, mistakes).await?;
+        }
         if mistakes.is_empty() {
             // A policy gives up its rotations before they are pruned.
             planner.push_last_calls(Op::Policy);
@@ -300,6 +309,20 @@ impl Planner<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the first monitor for each set of options, and each whose channel is malformed.
+fn sample_monitors(file: &[Entry]) -> Vec<Entry> {
+    let mut seen = BTreeSet::new();
+    let is_new = |monitor: &&Entry| {
+        let own = ["channel", "ping-key", "probe"];
+        let shared = monitor.options.iter().filter(|(key, _)| !own.contains(key));
+        let options = Vec::from_iter(shared.map(|(key, value)| (*key, value.to_string())));
+        let name = monitor.name();
+        seen.insert(options) || !is_topic(name) && Pattern::parse(name).is_err()
+    };
+    let monitors = file.iter().filter(|entry| entry.kind == Kind::Monitor);
+    monitors.filter(is_new).cloned().collect()
 }
 
 fn is_denial(entry: &Entry) -> bool {
