@@ -361,7 +361,7 @@ fn errors_have_code_and_explanation(encoding: Encoding) {
         (&format!("create big {long}"), "too-large", "too long by 76"),
         (&format!("topic ops {long}"), "too-large", "too long by 76"),
         (&format!("welcome {long}"), "too-large", "too long by 76"),
-        (&format!("serve big {long}"), "too-large", "too long by 76"),
+        (&format!("serve big {long}"), "too-large", "1024"),
     ];
 
     let mut failures = Vec::new();

@@ -239,8 +239,12 @@ fn pending_requests_and_services_share_one_memory_quota() {
 #[test]
 fn upload_evicts_only_files_of_same_account() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--files", "100KiB"]);
-    let put = |token: &str, to: &str, size| {
-        hub.http(&format!("PUT /{to}"), &[&bearer(token)], vec![0; size])
+    let put = |token: &str, to: &str, size: usize| {
+        hub.http(
+            &format!("PUT /{to}"),
+            &[&bearer(token)],
+            [0x80, 0].repeat(size / 2),
+        )
     };
     let upload = |token: &str| {
         put(token, "ops", 20_000).ok()["attachment"]["url"]

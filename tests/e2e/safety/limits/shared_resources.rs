@@ -130,7 +130,10 @@ fn members_change_leaves_claimed_alert_timers_alone(storage: &Storage) {
 fn changes_to_paging_are_charged_to_the_rate_limit() {
     let hub = Hub::with(["--user-bytes", "30"]);
     let long = "x".repeat(3_900);
-    for (token, command) in add_members(&hub).iter().zip(["delete some", "cancel some"]) {
+    for (token, command) in add_members(&hub)
+        .iter()
+        .zip(["contact delete", "rotation cancel"])
+    {
         let mut member = login(&hub, token);
         member.call(&format!("{command} {long}"));
         assert_eq!(
