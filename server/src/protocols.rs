@@ -11,7 +11,7 @@ use hubbub_http::{HttpConnection, HttpContext, WebConfig};
 use hubbub_legacy::{blob, fleet, persistent, points};
 use hubbub_net::listener::{Port, ProtocolDetector, ProtocolFactory};
 use hubbub_net::rt;
-use hubbub_services::pool::{JobPriority, WorkerPool};
+use hubbub_services::pool::{ThreadPriority, WorkerPool};
 use hubbub_shared::protocol::error::ProtocolError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Protocols {
         ];
 
         let http_context = HttpContext {
-            template_pool: WorkerPool::new(JobPriority::Normal, 1),
+            template_pool: WorkerPool::new(ThreadPriority::Normal, 1),
             request_count: Default::default(),
             server: server.clone(),
             web: web.clone(),

@@ -2,6 +2,7 @@
 
 use crate::timestamp::Timestamp;
 use arrayvec::ArrayString;
+use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Cow;
@@ -10,12 +11,8 @@ use std::cell::Cell;
 /// A preformatted RFC 3339 timestamp, such as `2026-05-01T09:30:00.123Z`.
 ///
 /// A [`Timestamp`] in a reply has this form by `#[serde(with = "Rfc3339")]`.
-#[derive(Debug, Clone, Copy)]
-#[cfg_attr(
-    feature = "schema",
-    derive(schemars::JsonSchema),
-    schemars(inline, with = "String", description = "")
-)]
+#[derive(Debug, Clone, Copy, JsonSchema)]
+#[schemars(inline, with = "String", description = "")]
 pub struct Rfc3339 {
     text: ArrayString<24>,
     at: Timestamp,
@@ -83,11 +80,8 @@ impl Rfc3339 {
 }
 
 /// Like [`Rfc3339`], for a field of type `Option<Timestamp>`.
-#[cfg_attr(
-    feature = "schema",
-    derive(schemars::JsonSchema),
-    schemars(inline, with = "Option<String>", description = "")
-)]
+#[derive(JsonSchema)]
+#[schemars(inline, with = "Option<String>", description = "")]
 pub(crate) struct OptionalRfc3339;
 
 /// A time that is present.

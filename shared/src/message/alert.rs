@@ -6,6 +6,7 @@ use crate::message::headers::Headers;
 use crate::names::{HUB_SENDER, is_system_channel, quote};
 use crate::protocol::error::ProtocolError;
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -88,8 +89,7 @@ pub struct GroupReport {
 }
 
 /// The state of an alert.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AlertState {
     /// Nobody has acknowledged the alert, so routes repeat and escalate it.

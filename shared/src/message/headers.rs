@@ -4,6 +4,7 @@ use crate::encoding::scan::{Scanner, parse_string};
 use crate::message::{alert, amendment};
 use crate::protocol::error::{Code, ProtocolError};
 use crate::protocol::limits::MAX_HEADERS;
+use schemars::JsonSchema;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -40,14 +41,10 @@ const INVALID_HEADERS: &str = r#"headers must be an object of strings, such as {
 ///
 /// They are stored as a JSON object of strings, so that encoders can copy them without parsing.
 /// Lookups take linear time.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[cfg_attr(
-    feature = "schema",
-    derive(schemars::JsonSchema),
-    schemars(
-        with = "std::collections::BTreeMap<String, String>",
-        description = "Header names and their values."
-    )
+#[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
+#[schemars(
+    with = "std::collections::BTreeMap<String, String>",
+    description = "Header names and their values."
 )]
 pub struct Headers<'a>(Option<Cow<'a, str>>);
 

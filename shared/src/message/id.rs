@@ -9,6 +9,7 @@
 use super::counter::counter;
 use crate::protocol::error::ProtocolError;
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::str::FromStr;
@@ -72,12 +73,8 @@ impl Position {
 }
 
 /// A message id: 12 letters and digits. Ids sort by time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[cfg_attr(
-    feature = "schema",
-    derive(schemars::JsonSchema),
-    schemars(with = "String")
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
+#[schemars(with = "String")]
 pub struct MessageId {
     /// The hybrid logical clock value: milliseconds and a counter. Strictly increasing on each
     /// server.

@@ -2,6 +2,7 @@
 
 use crate::names::{Pattern, fold_case, overlap, quote, validate_client_name};
 use crate::protocol::error::ProtocolError;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -92,8 +93,7 @@ impl fmt::Display for Permission {
 }
 
 /// The permissions that a rule grants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Access {
     /// Denies reading and writing.
@@ -278,12 +278,8 @@ impl FromStr for Subject {
 }
 
 /// An ACL rule, such as `read-write=team.>`. The account that it belongs to is stored separately.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(
-    feature = "schema",
-    derive(schemars::JsonSchema),
-    schemars(with = "String")
-)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(with = "String")]
 #[serde(into = "String", try_from = "String")]
 pub struct Rule {
     /// The granted permissions.

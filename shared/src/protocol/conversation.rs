@@ -4,11 +4,11 @@
 use crate::message::id::MessageId;
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The messages of a conversation that notify its reader.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NotifyLevel {
     /// Every message.
@@ -41,8 +41,7 @@ impl NotifyLevel {
 }
 
 /// A channel, pattern or direct conversation that a person follows.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ConversationInfo {
     /// The channel or pattern. Direct conversations are channels that start with `$dm`.
     pub channel: String,
@@ -70,8 +69,7 @@ pub struct ConversationInfo {
 }
 
 /// The reply to `conversations` and `conversation add`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ConversationsReply {
     /// The conversations that the caller may read, sorted by channel.
     pub conversations: Vec<ConversationInfo>,
@@ -87,8 +85,7 @@ pub struct ConversationsReply {
 
 /// A change to one of an account's conversations: the payload of the messages on
 /// [`ConversationsReply::changes`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "change", rename_all = "lowercase")]
 pub enum ConversationChange {
     /// The conversation was added, or its notification level was changed.
@@ -133,8 +130,7 @@ pub enum ConversationChange {
 }
 
 /// A page for a person's open clients.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PageEvent {
     /// The id of the alert's occurrence.
     pub alert_id: u64,

@@ -8,6 +8,7 @@ use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -19,8 +20,7 @@ pub const PROVIDER_KINDS: &[&str] = &["mail", "twilio", "pushover", "telegram"];
 pub const WATCHDOG_SOURCE: &str = "$sys.watchdog";
 
 /// A route: a subscription that the hub serves by sending each message to an outside target.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RouteInfo {
     /// The route's id. It is never reused.
     pub id: u64,
@@ -51,8 +51,7 @@ pub struct RouteInfo {
 }
 
 /// The results of the deliveries of a route or a contact method.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TargetStatus {
     /// Whether the target works.
     pub state: TargetState,
@@ -88,8 +87,7 @@ pub struct TargetStatus {
 }
 
 /// The health of a route, a contact method or a provider.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TargetState {
     /// The contact method receives nothing until its person has entered the code that was sent to it.
@@ -106,8 +104,7 @@ pub enum TargetState {
 
 /// The conditions under which a route, a contact method or an escalation policy applies. The default
 /// matches everything.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Conditions {
     /// The lowest priority, from 1 to 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,8 +119,7 @@ pub struct Conditions {
 }
 
 /// The reply to `route add`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RouteReply {
     /// The route.
     pub route: RouteInfo,
@@ -139,8 +135,7 @@ pub struct RouteReply {
 }
 
 /// The reply to `routes`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RoutesReply {
     /// The routes, oldest first.
     pub routes: Vec<RouteInfo>,
@@ -150,8 +145,7 @@ pub struct RoutesReply {
 }
 
 /// A provider: the hub's account with a service that sends mail or reaches phones.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ProviderInfo {
     /// `mail`, `twilio`, `pushover` or `telegram`.
     pub kind: String,
@@ -180,16 +174,14 @@ pub struct ProviderInfo {
 }
 
 /// The reply to `providers`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ProvidersReply {
     /// The providers that are set, by kind.
     pub providers: Vec<ProviderInfo>,
 }
 
 /// The result of sending a test notification to one target.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TestResult {
     /// The id of the route, the contact method or the policy's outside target. 0 for `provider test`.
     pub id: u64,
@@ -205,16 +197,14 @@ pub struct TestResult {
 }
 
 /// The reply to `route test`, `contact test`, `policy test` and `provider test`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TestReply {
     /// One result per target.
     pub results: Vec<TestResult>,
 }
 
 /// The reply to `pushkey`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PushKeyReply {
     /// The hub's VAPID public key (RFC 8292): an uncompressed P-256 point in URL-safe Base64.
     /// Browsers take it as the `applicationServerKey`.
@@ -222,8 +212,7 @@ pub struct PushKeyReply {
 }
 
 /// One occurrence of an alert, from the message that opened it to the one that resolved it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AlertInfo {
     /// The id of this occurrence. It is never reused.
     pub id: u64,
@@ -342,8 +331,7 @@ fn always() -> bool {
 }
 
 /// A change of an alert, or a note about it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AlertEvent {
     /// What has happened.
     pub kind: AlertEventKind,
@@ -365,8 +353,7 @@ pub struct AlertEvent {
 }
 
 /// The kind of an [`AlertEvent`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum AlertEventKind {
     /// The first report of this occurrence.
@@ -386,8 +373,7 @@ pub enum AlertEventKind {
 }
 
 /// A recipient that an alert's escalation has skipped.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SkipInfo {
     /// An account, or else the recipient as its policy names it, such as `rotation:ops`.
     pub recipient: String,
@@ -409,8 +395,7 @@ impl SkipInfo {
 }
 
 /// Whether an alert that nobody has acknowledged will page somebody, or why not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PagingStatus {
     /// Somebody will be paged, for the first time or again.
@@ -433,8 +418,7 @@ impl PagingStatus {
 }
 
 /// One notification about an alert, to one target.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct DeliveryInfo {
     /// The id of the route, the contact method or the policy's outside target.
     pub destination: u64,
@@ -464,8 +448,7 @@ pub struct DeliveryInfo {
 }
 
 /// Why a notification about an alert was sent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DeliveryReason {
     /// The alert was opened or reopened.
@@ -488,8 +471,7 @@ impl DeliveryReason {
 }
 
 /// The progress of a notification. No state implies that a person has seen it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DeliveryState {
     /// The notification is waiting for its first attempt.
@@ -510,8 +492,7 @@ pub enum DeliveryState {
 }
 
 /// The reply to `alert`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AlertReply {
     /// The alert after the command.
     pub alert: AlertInfo,
@@ -530,8 +511,7 @@ pub struct AlertReply {
 }
 
 /// The reply to `alerts`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct AlertsReply {
     /// The caller's alerts and then the others. Within each, open ones precede acknowledged ones, by
     /// priority and then newest first. Resolved ones follow, newest first.
@@ -552,8 +532,7 @@ pub struct AlertsReply {
 }
 
 /// A period during which some channels page nobody, and no route sends their messages.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SilenceInfo {
     /// The channel or pattern.
     pub channel: String,
@@ -587,8 +566,7 @@ pub struct SilenceInfo {
 }
 
 /// The reply to `silence` and `silences`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SilencesReply {
     /// The silences that are in effect or planned. For `silence`, only the one that the command set.
     pub silences: Vec<SilenceInfo>,
@@ -601,8 +579,7 @@ pub struct SilencesReply {
 }
 
 /// A monitor, which opens an alert if its channel receives no message in time.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MonitorInfo {
     /// The monitored channel or pattern.
     pub channel: String,
@@ -683,8 +660,7 @@ pub struct MonitorInfo {
 }
 
 /// A condition on the readings of a monitor, with its verdict.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ConditionInfo {
     /// The condition in the syntax of `monitor add`, such as `battery > 15`.
     pub condition: String,
@@ -712,8 +688,7 @@ pub struct ConditionInfo {
 }
 
 /// The address that a probe checks.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ProbeInfo {
     /// The URL without credentials. Only admins see its query.
     pub address: String,
@@ -726,8 +701,7 @@ pub struct ProbeInfo {
 }
 
 /// The latest reading of a monitor.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ReadingInfo {
     /// The channel that it was published to.
     pub channel: String,
@@ -739,8 +713,7 @@ pub struct ReadingInfo {
 }
 
 /// What a monitor counts as a sign of life.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MonitorKind {
     /// Only requests to its ping URL.
@@ -766,8 +739,7 @@ impl FromStr for MonitorKind {
 }
 
 /// One run of a monitored job.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RunInfo {
     /// When the run started (RFC 3339). If it reported no start, when it ended or else was due.
     #[serde(with = "Rfc3339")]
@@ -780,8 +752,7 @@ pub struct RunInfo {
 }
 
 /// The outcome of a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RunStatus {
     /// It has reported its start, but not its end.
@@ -799,8 +770,9 @@ pub enum RunStatus {
 }
 
 /// The state of a monitor. Those that need more attention come first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum MonitorState {
     /// One of the monitor's alerts is unresolved, and it is no warning.
@@ -822,8 +794,7 @@ pub enum MonitorState {
 }
 
 /// The reply to `monitor add`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MonitorReply {
     /// The monitor.
     pub monitor: MonitorInfo,
@@ -850,8 +821,7 @@ pub struct MonitorReply {
 }
 
 /// The reply to `monitors`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MonitorsReply {
     /// The monitors: first those with an alert, then the others, each sorted by channel. With
     /// `after`, those whose channels follow it, sorted by channel.

@@ -1,5 +1,6 @@
 //! Error codes and [`ProtocolError`], the error type that is sent to clients.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
@@ -8,8 +9,7 @@ use std::time::Duration;
 macro_rules! codes {
     ($($(#[doc = $doc:literal])* $variant:ident = $name:literal;)*) => {
         /// An error code, written in kebab-case on the wire.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
         pub enum Code {
             $($(#[doc = $doc])* #[serde(rename = $name)] $variant,)*
         }
@@ -85,8 +85,7 @@ impl fmt::Display for Code {
 pub const LOGIN_ADVICE: &str = "log in first";
 
 /// The setting of a provider or a target that is the likely cause of a failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum FaultySetting {
@@ -106,8 +105,7 @@ pub enum FaultySetting {
 }
 
 /// The cause of a [`Code::NotAllowed`] error, written in kebab-case on the wire.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum DenialReason {
@@ -129,9 +127,8 @@ pub enum DenialReason {
 }
 
 /// An error sent to a client in response to a command, or as the reason for closing its connection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(rename = "ErrorInfo"))]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ErrorInfo")]
 pub struct ProtocolError {
     /// The machine-readable error code.
     pub code: Code,

@@ -10,6 +10,7 @@ use crate::message::notification::Notification;
 use crate::protocol::error::ProtocolError;
 use crate::rfc3339::Rfc3339;
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
@@ -102,15 +103,14 @@ impl Incoming {
 }
 
 /// A channel message. `channel`, `origin` and `seq` identify it across the cluster.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Message {
     /// The channel that the message was published to.
     pub channel: String,
     /// The publisher's name.
     pub from: String,
     /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
-    #[cfg_attr(feature = "schema", schemars(with = "u64"))]
+    #[schemars(with = "u64")]
     pub seq: Seq,
     /// The source that assigned `seq`: the database for a durable channel, otherwise a server
     /// process. A server has a new origin after each restart.
@@ -278,8 +278,7 @@ fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
 }
 
 /// A direct message from one client to another.
-#[derive(Debug, Clone, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
 pub struct Direct {
     /// The sender's name.
     pub from: String,
@@ -299,8 +298,7 @@ pub struct Direct {
 }
 
 /// The location of a direct message between two accounts in the hub's history.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredDirect {
     /// The channel of the conversation.
     pub channel: String,
@@ -309,9 +307,8 @@ pub struct StoredDirect {
 }
 
 /// A request to a service.
-#[derive(Debug, Clone, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(rename = "ServiceRequest"))]
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[schemars(rename = "ServiceRequest")]
 pub struct Request {
     /// The id to pass to `respond`.
     pub request_id: String,
@@ -324,8 +321,7 @@ pub struct Request {
 }
 
 /// An informational notice from the server.
-#[derive(Debug, Clone, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
 pub struct Notice {
     /// The kind of notice: `welcome`, `rename`, `gap`, `drain`, `deleted` or `access`.
     pub code: String,

@@ -3,12 +3,12 @@
 //! Only the hub composes these sentences, and every client shows them as they are. They therefore
 //! use no client's syntax, and their times are in the caller's zone.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// The sentences of a reply. Its fields are part of the reply's object.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Feedback {
     /// What the command has done, such as `deleted ops`. Its wording may change.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -51,8 +51,7 @@ impl Feedback {
 }
 
 /// Something that the caller of a successful command should know.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Warning {
     /// The kind of warning, for programs.
     pub code: WarningCode,
@@ -81,8 +80,7 @@ impl fmt::Display for Warning {
 }
 
 /// The kind of a [`Warning`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum WarningCode {
     /// An alert pages nobody, or would.

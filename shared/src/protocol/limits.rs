@@ -4,6 +4,7 @@
 //! fixed, and [`Limits`] holds the configurable limits. Where a comment names an error code in
 //! parentheses, the hub returns that error when the limit is exceeded.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -404,8 +405,7 @@ pub const MAX_SESSION_EXPIRY_S: u32 = CONSUMER_GROUP_TTL.as_secs() as u32;
 pub const MAX_LINK_QUEUE_BYTES: usize = 64 << 20;
 
 /// The limits that an operator can configure. Clients receive them in the reply to `hello`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Limits {
     /// Maximum length of a text line in bytes, excluding its terminator. A longer line closes the

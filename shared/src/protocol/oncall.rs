@@ -6,12 +6,12 @@ use super::feedback::Feedback;
 use super::spec::{ContactSpec, PolicySpec, RotationSpec};
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// A way to reach one person, such as a device, a mail address or a phone number.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ContactInfo {
     /// The contact method's id. It is never reused.
     pub id: u64,
@@ -44,8 +44,7 @@ pub struct ContactInfo {
 }
 
 /// The reply to `contact add` and `contact verify`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ContactReply {
     /// The contact method.
     pub contact: ContactInfo,
@@ -67,8 +66,7 @@ pub struct ContactReply {
 }
 
 /// The reply to `contacts`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ContactsReply {
     /// The contact methods, by person and then in the order in which they are tried.
     pub contacts: Vec<ContactInfo>,
@@ -80,8 +78,7 @@ pub struct ContactsReply {
 }
 
 /// A schedule in which people take turns being on call.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RotationInfo {
     /// The rotation's name.
     pub name: String,
@@ -121,8 +118,7 @@ pub struct RotationInfo {
 }
 
 /// A period during which one person is on call.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ShiftInfo {
     /// The account.
     pub person: String,
@@ -143,8 +139,7 @@ pub struct ShiftInfo {
 }
 
 /// A period during which somebody is on call regardless of a rotation's order.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct OverrideInfo {
     /// The id within its rotation. Where overrides overlap, the highest wins.
     pub id: u64,
@@ -162,8 +157,7 @@ pub struct OverrideInfo {
 }
 
 /// The reply to `rotation set`, `rotation override` and `rotation cancel`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RotationReply {
     /// The rotation after the command, with its shifts in the next weeks.
     pub rotation: RotationInfo,
@@ -178,8 +172,7 @@ pub struct RotationReply {
 }
 
 /// The reply to `rotations`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RotationsReply {
     /// The rotations, sorted by name.
     pub rotations: Vec<RotationInfo>,
@@ -192,8 +185,7 @@ pub struct RotationsReply {
 }
 
 /// An escalation policy, and whom it would page for one alert at one time.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyInfo {
     /// The policy's name. The one named `default` applies where no other does.
     pub name: String,
@@ -222,8 +214,7 @@ pub struct PolicyInfo {
 }
 
 /// One step of an escalation policy.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StepInfo {
     /// The configured delay, in seconds from the opening of the alert.
     pub after_s: u64,
@@ -242,8 +233,7 @@ pub struct StepInfo {
 }
 
 /// A person or an outside target in a step of an escalation policy.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RecipientInfo {
     /// The recipient as `policy set` takes it: `person:NAME`, `rotation:NAME`, `rotation:NAME+1`,
     /// `admins`, or `target:ID` for an outside target that is already stored.
@@ -269,8 +259,7 @@ pub struct RecipientInfo {
 }
 
 /// A contact method or an outside target, without its address.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MethodInfo {
     /// The type of the target, as in a route's `kind`.
     pub kind: String,
@@ -279,8 +268,9 @@ pub struct MethodInfo {
 }
 
 /// Why a recipient cannot be paged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Obstacle {
     /// The rotation has not begun, or has nobody besides the person on call.
@@ -333,8 +323,7 @@ impl fmt::Display for Obstacle {
 
 /// A recipient of an escalation policy that cannot be paged at some time in the next two weeks, for
 /// an alert of priority 4 or else the nearest that the policy takes.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct CoverageProblem {
     /// The policy's name.
     pub policy: String,
@@ -368,8 +357,9 @@ pub struct CoverageProblem {
 }
 
 /// What follows when a recipient cannot be paged, from the mildest to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum Impact {
     /// The step still reaches others.
@@ -411,8 +401,7 @@ impl fmt::Display for CoverageProblem {
 }
 
 /// The reply to `policy set`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyReply {
     /// The policy after the command.
     pub policy: PolicyInfo,
@@ -437,8 +426,7 @@ pub struct PolicyReply {
 }
 
 /// The reply to `policies`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PoliciesReply {
     /// The policies, sorted by name, and then the default one. Each shows whom it would page now for
     /// priority 4, or its own higher one, in its first channel.
@@ -449,8 +437,7 @@ pub struct PoliciesReply {
 }
 
 /// The reply to `oncall`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct OncallReply {
     /// The time that the reply describes (RFC 3339).
     #[serde(with = "Rfc3339")]
@@ -477,8 +464,7 @@ pub struct OncallReply {
 }
 
 /// The reply to `calendar create`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct CalendarReply {
     /// The URL of the account's iCalendar feed. It is a secret, because it needs no login.
     pub url: String,

@@ -3,11 +3,11 @@
 use super::feedback::Feedback;
 use crate::rfc3339::Rfc3339;
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// An account, as other users see it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PersonInfo {
     /// The account's name, as used in mentions and commands.
     pub name: String,
@@ -32,8 +32,7 @@ pub struct PersonInfo {
 }
 
 /// The reply to `people` and `profile`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PeopleReply {
     /// The accounts, sorted by name.
     pub people: Vec<PersonInfo>,
@@ -43,8 +42,7 @@ pub struct PeopleReply {
 }
 
 /// An invitation, and the reply to `invite create`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct InviteInfo {
     /// The invitation's id, for use with `invite delete`.
     pub id: String,
@@ -71,16 +69,14 @@ pub struct InviteInfo {
 }
 
 /// The reply to `invites`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct InvitesReply {
     /// The invitations that are neither used up nor expired, oldest first.
     pub invites: Vec<InviteInfo>,
 }
 
 /// The reply to `signup` with only the token of an invitation.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct InvitedReply {
     /// The display name, or else the name, of the admin who invites. Absent if the operator does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -90,16 +86,14 @@ pub struct InvitedReply {
 }
 
 /// The reply to `qr`: a QR code without its quiet zone.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct QrReply {
     /// The rows from top to bottom, in which `1` is a dark module and `0` a light one.
     pub rows: Vec<String>,
 }
 
 /// The reply to `private` and `members`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MembersReply {
     /// The channel's name.
     pub channel: String,

@@ -26,6 +26,7 @@ use crate::protocol::report::ReportReply;
 use crate::protocol::security::{RecoveryCodesReply, RekeyReply, TotpSetupReply};
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -54,7 +55,6 @@ macro_rules! replies {
             }
 
             /// Registers the reply's JSON Schema with `generator`, and returns a reference to it.
-            #[cfg(feature = "schema")]
             pub fn schema(self, generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
                 match self {
                     $(ReplyKind::$kind => generator.subschema_for::<$type>()),*
@@ -169,8 +169,7 @@ impl Reply {
 }
 
 /// The reply to `create`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct CreateReply {
     /// Whether the channel existed before the command.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -184,8 +183,7 @@ pub struct CreateReply {
 }
 
 /// The settings that `create` would give a channel.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ChannelPreview {
     /// The channel's description; empty if it has none.
     pub topic: String,
@@ -201,8 +199,7 @@ pub struct ChannelPreview {
 }
 
 /// The reply to commands that have no result.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
     /// What the hub says about the change.
     #[serde(flatten)]
@@ -241,9 +238,8 @@ impl Done {
 }
 
 /// The description of a command.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(rename = "HelpRow"))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "HelpRow")]
 pub struct CommandHelp {
     /// The command's name.
     pub name: String,
@@ -258,8 +254,7 @@ pub struct CommandHelp {
 }
 
 /// The reply to `help`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct HelpReply {
     /// All commands, or only the requested one.
     pub commands: Vec<CommandHelp>,
@@ -269,8 +264,7 @@ pub struct HelpReply {
 }
 
 /// The reply to `parse`: a command in the JSON protocol.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ParseReply {
     /// The command's name. An alias is resolved.
     pub op: String,
@@ -279,8 +273,7 @@ pub struct ParseReply {
 }
 
 /// The reply to `hello`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct HelloReply {
     /// The UUID of this connection.
     pub client_id: String,
@@ -315,16 +308,14 @@ pub struct HelloReply {
 }
 
 /// The reply to `name`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct NameReply {
     /// The caller's current name.
     pub name: String,
 }
 
 /// A client connection, open or closed.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ClientInfo {
     /// The UUID of the connection.
     pub client_id: String,
@@ -378,16 +369,14 @@ pub struct ClientInfo {
 }
 
 /// The reply to `ip`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct IpReply {
     /// The caller's IP address.
     pub ip: String,
 }
 
 /// The reply to `lookup`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct LookupReply {
     /// The channel or pattern that the name stands for.
     pub channel: String,
@@ -397,8 +386,7 @@ pub struct LookupReply {
 }
 
 /// The reply to `connected`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ConnectedReply {
     /// When the connection was opened (RFC 3339).
     #[serde(with = "Rfc3339")]
@@ -408,8 +396,7 @@ pub struct ConnectedReply {
 }
 
 /// The reply to `clients` and `who`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct ClientsReply {
     /// The matching clients.
     pub clients: Vec<ClientInfo>,
@@ -422,8 +409,7 @@ pub struct ClientsReply {
 }
 
 /// A member of the cluster.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ServerInfo {
     /// The server's run ID, a UUID that changes on restart.
     pub id: String,
@@ -454,8 +440,7 @@ pub struct ServerInfo {
 }
 
 /// The reply to `servers`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ServersReply {
     /// The known servers.
     pub servers: Vec<ServerInfo>,
@@ -465,8 +450,7 @@ pub struct ServersReply {
 }
 
 /// The availability and replication state of the database.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StoreInfo {
     /// Whether durable channels accept messages.
     pub writable: bool,
@@ -479,8 +463,7 @@ pub struct StoreInfo {
 }
 
 /// A channel's metadata and statistics.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ChannelInfo {
     /// The channel's name.
     pub name: String,
@@ -517,8 +500,7 @@ fn is_zero(count: &u64) -> bool {
 }
 
 /// The reply to `channels`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct ChannelsReply {
     /// The matching channels.
     pub channels: Vec<ChannelInfo>,
@@ -532,8 +514,7 @@ pub struct ChannelsReply {
 }
 
 /// The reply to `topic`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TopicReply {
     /// The channel's name, used only in the text form.
     #[serde(skip)]
@@ -548,8 +529,7 @@ pub struct TopicReply {
 }
 
 /// The reply to `subscribe` and `unsubscribe`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SubscribedReply {
     /// The normalized channels and patterns from the command.
     pub channels: Vec<String>,
@@ -567,14 +547,13 @@ pub struct SubscribedReply {
 }
 
 /// The reply to `publish`. `origin` and `seq` identify the message within its channel.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PublishedReply {
     /// The source that assigned `seq`: the database for a durable channel, otherwise a server
     /// process. A server has a new origin after each restart.
     pub origin: String,
     /// The message's sequence number within its channel and origin.
-    #[cfg_attr(feature = "schema", schemars(with = "u64"))]
+    #[schemars(with = "u64")]
     pub seq: Seq,
     /// The message's id.
     #[serde(default)]
@@ -584,8 +563,7 @@ pub struct PublishedReply {
 }
 
 /// The reply to `msg`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct MsgReply {
     /// The ids of the receiving clients.
     pub delivered_to: Vec<String>,
@@ -599,8 +577,7 @@ pub struct MsgReply {
 }
 
 /// The reply to `history`.
-#[derive(Debug, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Serialize, Deserialize, Default, JsonSchema)]
 pub struct HistoryReply {
     /// The messages, oldest first.
     pub messages: Vec<Message>,
@@ -629,8 +606,7 @@ pub struct HistoryReply {
 }
 
 /// The reply to `search`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SearchReply {
     /// The matching messages, newest first.
     pub messages: Vec<Message>,
@@ -644,8 +620,7 @@ pub struct SearchReply {
 }
 
 /// The reply to `import`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
 pub struct ImportReply {
     /// The number of imported messages. Duplicates and messages that their channel would no longer
     /// retain are not counted.
@@ -656,8 +631,7 @@ pub struct ImportReply {
 }
 
 /// The reply to `schedule`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduleReply {
     /// The schedule's id, for use with `cancel`.
     pub id: MessageId,
@@ -670,8 +644,7 @@ pub struct ScheduleReply {
 }
 
 /// A scheduled message.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ScheduleInfo {
     /// The schedule's id, for use with `cancel`.
     pub id: MessageId,
@@ -701,8 +674,7 @@ pub struct ScheduleInfo {
 }
 
 /// The reply to `schedules`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct SchedulesReply {
     /// The scheduled messages, sorted by due time.
     pub schedules: Vec<ScheduleInfo>,
@@ -715,8 +687,7 @@ pub struct SchedulesReply {
 }
 
 /// A retained MQTT message.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RetainedInfo {
     /// The channel that the message was published to.
     pub channel: String,
@@ -742,8 +713,7 @@ pub struct RetainedInfo {
 }
 
 /// The reply to `retained`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct RetainedReply {
     /// The retained messages, sorted by channel.
     pub retained: Vec<RetainedInfo>,
@@ -753,8 +723,7 @@ pub struct RetainedReply {
 }
 
 /// A persistent MQTT session.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SessionInfo {
     /// The session's id, for use with `discard`.
     pub id: String,
@@ -776,8 +745,7 @@ pub struct SessionInfo {
 }
 
 /// The reply to `sessions`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct SessionsReply {
     /// The sessions, oldest first.
     pub sessions: Vec<SessionInfo>,
@@ -787,8 +755,7 @@ pub struct SessionsReply {
 }
 
 /// The reply to `request`.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RequestReply {
     /// The service's name, used only in the text form.
     #[serde(skip)]
@@ -798,8 +765,7 @@ pub struct RequestReply {
 }
 
 /// A service and its statistics.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceInfo {
     /// The service's name.
     pub name: String,
@@ -819,8 +785,7 @@ pub struct ServiceInfo {
 }
 
 /// The reply to `services`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct ServicesReply {
     /// The registered services.
     pub services: Vec<ServiceInfo>,
@@ -833,8 +798,7 @@ pub struct ServicesReply {
 }
 
 /// A consumer group that uses acknowledgments.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct GroupInfo {
     /// The group's name.
     pub group: String,
@@ -849,8 +813,7 @@ pub struct GroupInfo {
 }
 
 /// The reply to `groups`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct GroupsReply {
     /// The consumer groups.
     pub groups: Vec<GroupInfo>,
@@ -860,8 +823,7 @@ pub struct GroupsReply {
 }
 
 /// The reply to `group retry`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RetryReply {
     /// The number of requeued dead letters.
     pub retried: u64,
@@ -871,8 +833,7 @@ pub struct RetryReply {
 }
 
 /// A user or admin account.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AccountInfo {
     /// The account's name.
     pub name: String,
@@ -892,8 +853,7 @@ pub struct AccountInfo {
 }
 
 /// How a token was obtained.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TokenKind {
     /// By a login, with a password or by single sign-on.
@@ -914,8 +874,7 @@ impl TokenKind {
 }
 
 /// An access token, without its secret.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct TokenInfo {
     /// The token's id, for use with `token delete`.
     pub id: String,
@@ -965,8 +924,7 @@ pub struct TokenInfo {
 }
 
 /// An ACL rule.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RuleInfo {
     /// The account, or `everyone`.
     pub who: String,
@@ -986,8 +944,7 @@ pub struct RuleInfo {
 }
 
 /// A ban on an account or IP address.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct BanInfo {
     /// The banned account or IP address.
     pub target: String,
@@ -1006,8 +963,7 @@ pub struct BanInfo {
 }
 
 /// The reply to `access`.
-#[derive(Debug, Clone, Serialize, Deserialize, Default)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, Default, JsonSchema)]
 pub struct AccessReply {
     /// The accounts.
     pub accounts: Vec<AccountInfo>,
@@ -1021,8 +977,7 @@ pub struct AccessReply {
 }
 
 /// The reply to `access WHO read|write SUBJECT`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct DecisionReply {
     /// Whether access is granted.
     pub allowed: bool,
@@ -1031,8 +986,7 @@ pub struct DecisionReply {
 }
 
 /// The reply to `token create`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TokenReply {
     /// The secret. It is not stored, and cannot be retrieved again.
     pub token: String,
@@ -1060,16 +1014,14 @@ pub struct TokenReply {
 }
 
 /// The reply to `reverse` and `welcome`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TextReply {
     /// The reversed text or the welcome text.
     pub text: String,
 }
 
 /// The reply to `ping`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PongReply {
     /// Always true.
     pub pong: bool,
@@ -1079,8 +1031,7 @@ pub struct PongReply {
 }
 
 /// The reply to `stats`: the gauges and counters of one server. Counters reset on restart.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StatsReply {
     /// The server's name.
     pub server: String,

@@ -3,12 +3,12 @@
 use super::feedback::Feedback;
 use crate::rfc3339::OptionalRfc3339;
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// The reply to `report`. It counts only the channels that the caller may read.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ReportReply {
     /// The first day of the period, such as `2027-01-01`.
     pub from: String,
@@ -35,8 +35,7 @@ pub struct ReportReply {
 }
 
 /// The figures of one escalation policy.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyReport {
     /// The name of the policy, which may have been deleted.
     pub policy: String,
@@ -57,8 +56,7 @@ pub struct PolicyReport {
 }
 
 /// A summary of the times that some alerts took.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ResponseTimes {
     /// The number of alerts.
     pub count: u64,
@@ -69,8 +67,7 @@ pub struct ResponseTimes {
 }
 
 /// How often a policy has paged one person.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct PersonReport {
     /// The name of the account.
     pub person: String,
@@ -85,8 +82,7 @@ pub struct PersonReport {
 }
 
 /// An alert with all of its occurrences in the period.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NoisyAlert {
     /// The alert's channel.
     pub channel: String,

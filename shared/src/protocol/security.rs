@@ -3,11 +3,11 @@
 use super::feedback::Feedback;
 use crate::rfc3339::Rfc3339;
 use crate::timestamp::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The reply to `totp setup`. The hub stores nothing until `totp on`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TotpSetupReply {
     /// A new key for an authenticator app (RFC 6238), in base 32.
     pub secret: String,
@@ -18,8 +18,7 @@ pub struct TotpSetupReply {
 }
 
 /// A program or a device that logs in with an account's password.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PasswordUse {
     /// Its IP address.
     pub address: String,
@@ -31,16 +30,14 @@ pub struct PasswordUse {
 }
 
 /// The reply to `totp on`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryCodesReply {
     /// Codes that each replace one from the app, once. They cannot be retrieved again.
     pub recovery_codes: Vec<String>,
 }
 
 /// The reply to `rekey`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RekeyReply {
     /// Whether the keys were replaced. False for a dry run.
     pub replaced: bool,

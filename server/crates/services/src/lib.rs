@@ -103,7 +103,7 @@ impl Services {
     /// `authorizer` runs before a request is redelivered to another provider, and before a
     /// provider's response is accepted.
     pub fn new(workers: usize, authorizer: Authorizer) -> Self {
-        let pool = Arc::new(WorkerPool::new(pool::JobPriority::Low, workers));
+        let pool = Arc::new(WorkerPool::new(pool::ThreadPriority::Low, workers));
         let dispatcher = ServiceDispatcher {
             services: builtins()
                 .map(|builtin| (builtin.name.into(), Service::new(builtin.description)))

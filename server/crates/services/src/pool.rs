@@ -12,7 +12,7 @@ use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// The nice value of [`JobPriority::Low`]. The maximum, 19, would cause requests to time out on busy
+/// The nice value of [`ThreadPriority::Low`]. The maximum, 19, would cause requests to time out on busy
 /// machines.
 const NICENESS: i32 = 10;
 /// The number of results that can be buffered before the workers block. It is small because a
@@ -21,7 +21,7 @@ const MAX_OUTCOMES: usize = 16;
 
 /// The scheduling priority of a pool's threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum JobPriority {
+pub enum ThreadPriority {
     /// For work that may take seconds. On a busy machine, these threads get a tenth of a normal
     /// thread's CPU time.
     Low,
@@ -65,7 +65,7 @@ pub struct WorkerPool {
 }
 
 struct PoolShared {
-    priority: JobPriority,
+    priority: ThreadPriority,
     queue: Mutex<PoolQueue>,
     work_available: Event,
     outcomes: async_channel::Sender<ServiceResult>,
@@ -92,7 +92,7 @@ struct PoolQueue {
 
 impl WorkerPool {
     /// Creates a pool that starts up to `max_threads` threads, and at least one, on demand.
-    pub fn new(priority: JobPriority, max_threads: usize) -> Self {
+    pub fn new(priority: ThreadPriority, max_threads: usize) -> Self {
         let (sender, outcomes) = async_channel::bounded(MAX_OUTCOMES);
         let queue = PoolQueue {
             max_threads: max_threads.max(1),
@@ -158,7 +158,7 @@ impl WorkerPool {
     }
 
     fn start_thread(&self, queue: &mut PoolQueue) -> bool {
-        let niceness = (self.shared.priority == JobPriority::Low).then_some(NICENESS);
+        let niceness = (self.shared.priority == ThreadPriority::Low).then_some(NICENESS);
         let started = rt::spawn_thread("worker", niceness, self.shared.clone().run_worker());
         match started {
             Ok(_) => queue.threads += 1,
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn cancelled_work_is_not_started() {
-        let pool = WorkerPool::new(JobPriority::Low, 1);
+        let pool = WorkerPool::new(ThreadPriority::Low, 1);
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
         let first = pool.submit(flow(1), 1, move |_| {
             receiver
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn dropping_pool_stops_threads() {
-        let pool = WorkerPool::new(JobPriority::Low, 3);
+        let pool = WorkerPool::new(ThreadPriority::Low, 3);
         let tickets: Vec<_> = (0..9)
             .map(|n| pool.submit(flow(n), n, |_| Ok(String::new())))
             .collect();

@@ -16,7 +16,7 @@ pub use reply::FORMAT;
 use hubbub_app::Server;
 use hubbub_app::attachments::Attachments;
 use hubbub_net::listener::ProtocolFactory;
-use hubbub_services::pool::{JobPriority, WorkerPool};
+use hubbub_services::pool::{ThreadPriority, WorkerPool};
 use session::SmtpSession;
 use std::sync::Arc;
 
@@ -44,7 +44,7 @@ impl Smtp {
             public_host: public_host.map(str::to_ascii_lowercase),
             other_hosts: other_hosts.to_vec(),
             files,
-            parser_pool: WorkerPool::new(JobPriority::Normal, 1),
+            parser_pool: WorkerPool::new(ThreadPriority::Normal, 1),
         }
     }
 }

@@ -720,6 +720,12 @@ pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
 }
 
 impl RowWriter<'_> {
+    /// Formats the time of a message.
+    fn time_of(&self, message: &Message) -> String {
+        let time = message.time();
+        time.map_or_else(|| message.at.clone(), self.format_time)
+    }
+
     fn access(&mut self, list: &AccessReply) {
         for account in &list.accounts {
             let password = text_if(!account.password, " (no password)");

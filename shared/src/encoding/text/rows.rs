@@ -1,7 +1,6 @@
 //! The building blocks of text replies: rows, counts and quoted names.
 
 use crate::encoding::escape::push_escaped;
-use crate::protocol::event::Message;
 use crate::protocol::feedback::Feedback;
 use crate::timestamp::Timestamp;
 use std::borrow::Cow;
@@ -40,13 +39,6 @@ impl RowWriter<'_> {
     /// Formats a time for the reader of the reply.
     pub(super) fn time(&self, at: Timestamp) -> String {
         (self.format_time)(at)
-    }
-
-    /// Formats the time of a message.
-    pub(super) fn time_of(&self, message: &Message) -> String {
-        message
-            .time()
-            .map_or_else(|| message.at.clone(), self.format_time)
     }
 
     /// Returns ` NAME=TIME`, or an empty string if there is no time.

@@ -107,8 +107,7 @@ macro_rules! spec {
         }
     ) => {
         $(#[doc = $doc])+
-        #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-        #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+        #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
         pub struct $spec {
             $(
                 $(#[doc = $help])+

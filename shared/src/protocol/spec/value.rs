@@ -6,6 +6,7 @@ use crate::duration::format_seconds;
 use crate::duration::{self, YEAR_S, whole_months};
 use crate::message::notification::{PRIORITIES, parse_priority};
 use crate::names::quote;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt::{self, Display};
@@ -73,8 +74,10 @@ impl OptionValue for bool {
 }
 
 /// A duration in whole seconds, written as `90s`, `1d12h` or `1month`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(inline))]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[schemars(inline)]
 #[serde(into = "String", try_from = "String")]
 pub struct Seconds(pub u64);
 
@@ -124,8 +127,8 @@ impl Display for Seconds {
 }
 
 /// A priority from 1 to 5, written as `min`, `low`, `default`, `high` or `max`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(inline))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 #[serde(into = "String", try_from = "String")]
 pub struct Priority(pub u8);
 

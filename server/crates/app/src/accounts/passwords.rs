@@ -6,7 +6,7 @@ use hubbub_auth::verify_password;
 use hubbub_broker::Client;
 use hubbub_broker::quota::WindowQuota;
 use hubbub_net::logging::audit;
-use hubbub_services::pool::{JobPriority, WorkerPool};
+use hubbub_services::pool::{ThreadPriority, WorkerPool};
 use hubbub_shared::clock;
 use hubbub_shared::duration::DAY;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -59,13 +59,13 @@ impl PasswordVerifier {
     pub(crate) fn new(workers: usize) -> Self {
         // Use normal priority, because at low priority logins would time out on a busy machine. The
         // CPU time is already limited by `--workers` and the throttle.
-        let pool = WorkerPool::new(JobPriority::Normal, workers.min(MAX_THREADS));
+        let pool = WorkerPool::new(ThreadPriority::Normal, workers.min(MAX_THREADS));
         PasswordVerifier {
             throttle: Arc::default(),
             url_throttle: Mutex::default(),
             sso_throttle: Mutex::default(),
             pool,
-            tarpit: WorkerPool::new(JobPriority::Low, 1),
+            tarpit: WorkerPool::new(ThreadPriority::Low, 1),
             missing_codes: Mutex::default(),
             missing_code_quota: WindowQuota::new(1, DAY),
         }

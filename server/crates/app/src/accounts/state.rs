@@ -4,7 +4,7 @@ use super::oidc::RelyingParty;
 use super::passwords::PasswordVerifier;
 use super::sync::AclSync;
 use hubbub_broker::quota::WindowQuota;
-use hubbub_services::pool::{JobPriority, WorkerPool};
+use hubbub_services::pool::{ThreadPriority, WorkerPool};
 use hubbub_shared::duration::DAY;
 use hubbub_shared::protocol::limits::MAX_TOKENS_PER_DAY;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ impl AccountsState {
             acl: Arc::new(acl),
             passwords: PasswordVerifier::new(workers),
             relying_party,
-            sso_pool: WorkerPool::new(JobPriority::Normal, SSO_THREADS),
+            sso_pool: WorkerPool::new(ThreadPriority::Normal, SSO_THREADS),
             token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, DAY),
             invitation_defaults,
             setup_key,
