@@ -1,5 +1,6 @@
 //! Generates the web client's copies of the hub's definitions: the types of the JSON protocol, as
 //! JSDoc, and the constants that forms and parsers need.
+#![allow(clippy::unwrap_used)]
 
 use super::check_file;
 use hubbub_shared::message::{mentions, notification};

@@ -410,7 +410,7 @@ async fn create_token(call: Arc<OwnedCall>, name: String, is_dry_run: bool) -> R
             account: name,
             label,
             restrictions,
-            expires_at: expires_at,
+            expires_at,
             feedback: Feedback::default(),
         }));
     }

@@ -230,7 +230,7 @@ impl ChannelQuery {
     ) -> ChannelInfo {
         ChannelInfo {
             name: name.to_owned(),
-            created_at: created_at,
+            created_at,
             durable: retention.is_some(),
             retention: retention.map_or_else(|| self.default_retention.clone(), retention::format),
             ..ChannelInfo::default()

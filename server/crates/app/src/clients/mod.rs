@@ -306,7 +306,7 @@ pub(super) async fn whois(call: Arc<OwnedCall>) -> Result<Reply> {
     let connections = rows.iter().filter_map(|row| row.connections).sum();
     let preferred = rows.into_iter().min_by_key(|row| {
         let is_requested = requested.is_some_and(|name| name.eq_ignore_ascii_case(&row.server));
-        Reverse((is_requested, row.connected_at.clone()))
+        Reverse((is_requested, row.connected_at))
     });
     let mut row = preferred.ok_or_else(|| not_connected(&user.name))?;
     row.connections = (connections > 1).then_some(connections);

@@ -577,6 +577,7 @@ pub struct Call<'a> {
 }
 
 /// The state of a command when [`run`](crate::run) returns.
+#[allow(clippy::large_enum_variant)] // most commands reply at once, and a box would allocate
 pub enum Outcome {
     /// The command is complete.
     Reply(Reply),

@@ -242,7 +242,7 @@ impl<'a> Describer<'a> {
             priority: definition.priority,
             owner: (pattern.unwrap_or(definition).owner.as_ref()).and_then(lists::owner_name),
             last_success_at: monitor.state.success_at,
-            deadline: deadline,
+            deadline,
             created_at: definition.created_at,
             runs: Vec::new(),
         }

@@ -509,9 +509,9 @@ fn verify(draft: &mut Draft<'_>) -> SqlResult<Verification> {
     {
         let Some(code) = destinations::attempt_code(draft.sql, id, MAX_VERIFICATION_ATTEMPTS)?
         else {
-            return Ok(Verification::WrongCode(format!(
-                "the code has expired or had too many attempts; ask for a new one"
-            )));
+            return Ok(Verification::WrongCode(
+                "the code has expired or had too many attempts; ask for a new one".to_owned(),
+            ));
         };
         if code != entered.replace(' ', "") {
             let message = "that is not the latest code; enter its six digits";

@@ -121,11 +121,11 @@ fn describe(
     let forecast = Forecast::new(table, &call.server.access, viewer.observations, now);
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, at));
     Ok(OncallReply {
-        at: at,
+        at,
         policies: policies.into_iter().map(describe_policy).collect(),
         rotations: rotations.into_iter().map(describe_rotation).collect(),
         problems: viewer.problems(&forecast, &relevant),
-        silenced_until: silenced_until,
+        silenced_until,
         truncated: false,
     })
 }
