@@ -203,7 +203,9 @@ pub fn to_object(line: &str) -> Value {
                 (_, "limit" | "since" | "after" | "deadline_ms" | "in_flight" | "attempts") => {
                     value.parse::<u64>().map_or(json!(value), |n| json!(n))
                 }
-                (_, "ack" | "dry_run" | "immediately") => json!(value == "on"),
+                (_, "ack" | "dry_run" | "immediately") if value != "validate" => {
+                    json!(value == "on")
+                }
                 _ => json!(value),
             };
             object.insert(arg.name.into(), value);
