@@ -598,6 +598,8 @@ export class MonitorForm {
       const { header, insecure } = { ...current, ...changes };
       Object.assign(changes, { header, insecure });
     }
+    // A default grace period follows the interval, but the form still shows the old one.
+    if (args.grace && (changes.every || changes.cron)) changes.grace ??= current?.grace;
     return delivery.changeMonitor(this.#name, changes);
   }
 }

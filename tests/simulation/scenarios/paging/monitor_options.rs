@@ -1,12 +1,17 @@
 //! A second `monitor add`, which changes only the options that it names.
 
-use crate::fixture::{Fixture, NOTHING};
+use crate::fixture::{Fixture, NOTHING, text};
 use hubbub_simulation::{Receiver, SECOND, World, simulate};
 use serde_json::json;
 
 simulate!(
     new_warning_keeps_the_condition_and_its_alert,
     option_takes_those_that_depend_on_it_along,
+    only_a_default_grace_period_follows_the_interval,
+    off_creates_no_monitor_and_removes_no_key,
+    condition_on_a_job_says_that_messages_count,
+    new_limit_judges_a_device_with_the_account_of_a_person,
+    new_address_starts_without_verdicts,
     secrets_stay_with_their_host,
     every_option_outlasts_a_change_of_another,
     replace_states_everything,
@@ -61,6 +66,75 @@ fn option_takes_those_that_depend_on_it_along(world: &World) {
     }
 }
 
+fn only_a_default_grace_period_follows_the_interval(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    for (channel, options, grace_s) in [("given", "grace=5m", 300), ("default", "", 3600)] {
+        f.run(&format!("monitor add {channel} every=5m {options}"));
+        f.run(&format!("monitor add {channel} every=1d"));
+        assert_eq!(f.monitor(channel)["grace_s"], grace_s);
+    }
+
+    let spelled_out = json!({
+        "op": "monitor", "action": "add", "channel": "default", "every": "1d", "grace": "1h",
+        "replace": true
+    });
+    assert_eq!(f.operator.call_json(spelled_out).json()["unchanged"], true);
+}
+
+fn off_creates_no_monitor_and_removes_no_key(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("monitor add backup every=1d");
+    for arguments in ["freezr warn=off", "freezr every=off", "backup ping_key=off"] {
+        let refusal = f.operator.call(&format!("monitor add {arguments}"));
+        assert_eq!(refusal.code(), "bad-argument", "{arguments}");
+    }
+    assert!(f.monitor("freezr").is_null());
+}
+
+fn condition_on_a_job_says_that_messages_count(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("monitor add backup every=1d");
+    let reply = f.run(r#"monitor add backup warn="errors == 0""#);
+    assert!(text(&reply["summary"]).contains("changed kind from ping to activity"));
+    assert!(text(&reply["warning"]).contains("now counts as a sign of life"));
+
+    let reply = f.run("monitor add backup warn=off grace=2h");
+    assert_eq!(
+        reply["summary"],
+        "updated the monitor of backup: set grace to 2h; removed warn errors == 0; kept every 1d"
+    );
+}
+
+fn new_limit_judges_a_device_with_the_account_of_a_person(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.run(r#"monitor add freezer expect="< -15""#);
+    let token = f.token("root can=write=freezer");
+    f.login(&token).call("publish freezer 3").ok();
+    world.advance(5 * SECOND);
+
+    let reply = f.run(r#"monitor add freezer expect="< -10""#);
+    assert!(text(&reply["warning"]).contains("this resolves the alert of < -15"));
+    world.advance(5 * SECOND);
+    assert_eq!(f.monitor_state("freezer"), "down");
+    assert_eq!(f.unresolved(), ["freezer should-be-below--10"]);
+}
+
+fn new_address_starts_without_verdicts(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let [old, new] = ["old", "new"].map(|path| Receiver.url(path));
+    f.run(&format!(
+        r#"monitor add api probe={old} expect="status == 200""#
+    ));
+    world.advance(5 * SECOND);
+    assert_eq!(f.monitor_state("api"), "up");
+
+    let reply = f.run(&format!("monitor add api probe={new}"));
+    assert_eq!(reply["monitor"]["state"], "new");
+    assert!(reply["monitor"]["conditions"][0]["holds"].is_null());
+    world.advance(5 * SECOND);
+    assert_eq!(f.monitor_state("api"), "up");
+}
+
 fn secrets_stay_with_their_host(world: &World) {
     let mut f = Fixture::start(world.hub());
     let options = r#"header="X-Key: s3cret" insecure=on every=30s"#;
@@ -70,6 +144,8 @@ fn secrets_stay_with_their_host(world: &World) {
     assert_eq!(Receiver.next("new").headers["x-key"], "s3cret");
     assert_eq!(f.monitor("api")["kind"], "probe");
     assert_eq!(f.monitor("api")["spec"]["insecure"], true);
+    let reply = f.run("monitor add api header=X-Key:other priority=max dry_run=validate");
+    assert!(text(&reply["summary"]).contains("changed a secret"));
 
     let elsewhere = new.replace("127.0.0.1", "localhost");
     let reply = f.run(&format!(

@@ -158,7 +158,7 @@ impl Probe {
         // The error does not quote `name`, which may be a token that lacks its header's name.
         let Some(value) = previous.and_then(|previous| find_header(&previous.headers, name)) else {
             return Err(Invalid::new(
-                "a header needs a value, such as `Authorization: Bearer TOKEN`; a stored value is \
+                "a header needs a value, such as \"Authorization: Bearer TOKEN\"; a stored value is \
                  kept only for the same scheme, host and port",
             ));
         };

@@ -8,7 +8,7 @@ use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
 use super::list::Describer;
 use super::monitor::{Monitor, State};
 use super::preview::{Preview, judge_devices};
-use super::{options, state};
+use super::{changes, options, state};
 use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
 use crate::context::usage::{self, StoredResource, StoredUsage};
@@ -17,6 +17,7 @@ use crate::paging::{alerts, arguments};
 use hubbub_auth::AccessControl;
 use hubbub_broker::quota::exceeded;
 use hubbub_net::rt;
+use hubbub_notify::probe::Probe;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::HEARTBEAT_KEY;
 use hubbub_shared::names::{Pattern, is_topic};
@@ -93,6 +94,13 @@ impl Request {
             let resolve = move || options::resolve_cron(&expression, zone.as_deref());
             *tz = Some(rt::unblock(resolve).await?);
         }
+        // A configuration file that spells out the default does not differ from the monitor.
+        if is_replacement
+            && let Some(old) = &existing
+            && old.schedule == definition.schedule
+        {
+            definition.is_grace_pinned &= old.is_grace_pinned;
+        }
         Ok(Request {
             definition,
             existing,
@@ -128,6 +136,12 @@ impl Request {
         if old.source != definition.source || old.conditions().ne(definition.conditions()) {
             state.verdicts.unusable = None;
         }
+        // The checks of another address say nothing about this one. An alert awaits its first check.
+        let [old_address, address] =
+            [&old, &definition].map(|it| it.source.probe().map(Probe::address));
+        if old_address != address {
+            state.verdicts.rules.retain(|_, rule| rule.is_open);
+        }
         MonitorRow { definition, state }
     }
 
@@ -141,26 +155,7 @@ impl Request {
             return format!("nothing changed in the monitor of {channel}");
         }
 
-        let [old, new] = [existing, &self.definition].map(|definition| MonitorSpec {
-            probe: definition
-                .source
-                .probe()
-                .map(|probe| probe.public_address()),
-            ..definition.spec()
-        });
-        let mut clauses = new.changes_from(&old);
-        if existing.ping_key != self.definition.ping_key && existing.source.takes_pings() {
-            clauses.push("the old ping URL no longer works".to_owned());
-        } else if clauses.is_empty() {
-            clauses.push("changed a secret".to_owned());
-        }
-        clauses.extend(new.kept_from(&old, &call.command()));
-        let is_rescheduled = existing.schedule != self.definition.schedule;
-        if is_rescheduled && self.definition.source.is_job() {
-            clauses.push(format!(
-                "another job needs its own, such as {channel}.second"
-            ));
-        }
+        let clauses = changes::describe(existing, &self.definition, &call.command());
         format!("updated the monitor of {channel}: {}", clauses.join("; "))
     }
 }
@@ -421,11 +416,15 @@ fn write(
     if let Some(preview) = preview {
         preview.apply(&mut monitor, now);
     }
-    Ok(MonitorReply {
+    let effects =
+        (existing.as_ref()).map(|old| changes::side_effects(old, &monitor, &call.command()));
+    let mut reply = MonitorReply {
         created: existing.is_none(),
         unchanged: !request.is_change(),
         ..reply(sql, call, monitor, request.summary(call), preview)?
-    })
+    };
+    reply.feedback.warn(effects.unwrap_or_default());
+    Ok(reply)
 }
 
 /// Fails with `too-many` if there is no room for the requested monitor.

@@ -44,6 +44,8 @@ struct Criteria {
     for_s: u64,
     probe: Option<Probe>,
     exclusions: Vec<Pattern>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_grace_pinned: bool,
 }
 
 macro_rules! select {
@@ -205,6 +207,7 @@ pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> 
         for_s: monitor.for_s,
         probe: monitor.source.probe().cloned(),
         exclusions: monitor.source.exclusions().to_vec(),
+        is_grace_pinned: monitor.is_grace_pinned,
     };
     sql.execute(
         update,
@@ -370,6 +373,7 @@ impl FromRow for MonitorRow {
             channel: row.take("channel")?,
             source,
             schedule: schedule.clone().filter(|_| !inherits_schedule),
+            is_grace_pinned: criteria.is_grace_pinned,
             expect: criteria.expect,
             warn: criteria.warn,
             for_s: criteria.for_s,

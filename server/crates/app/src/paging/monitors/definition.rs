@@ -7,6 +7,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::principal::Principal;
+use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::tenant::Tenant;
 
 /// The options and the owner of a monitor.
@@ -17,6 +18,9 @@ pub struct MonitorDefinition {
     pub(crate) source: MonitorSource,
     /// The monitor's own schedule. A channel without one follows that of a pattern, if any.
     pub(crate) schedule: Option<MonitorSchedule>,
+    /// Whether somebody has given the grace period although it equals its default, so that it must
+    /// not follow the interval.
+    pub(crate) is_grace_pinned: bool,
     pub(crate) expect: Vec<Condition>,
     /// Conditions whose alerts have [`WARNING_PRIORITY`].
     pub(crate) warn: Vec<Condition>,
@@ -65,6 +69,14 @@ impl MonitorSource {
     /// Returns `true` if somebody has added the monitor to a single channel.
     pub(crate) fn is_channel(&self) -> bool {
         self.is_explicit() && !self.is_pattern()
+    }
+
+    pub(crate) fn kind(&self) -> MonitorKind {
+        match self {
+            MonitorSource::Job => MonitorKind::Ping,
+            MonitorSource::Probe(_) => MonitorKind::Probe,
+            _ => MonitorKind::Activity,
+        }
     }
 
     pub(crate) fn is_pattern(&self) -> bool {

@@ -14,7 +14,7 @@ use hubbub_net::rt;
 use hubbub_shared::names::{Pattern, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::{
-    ConditionInfo, MonitorInfo, MonitorKind, MonitorState, MonitorsReply, ProbeInfo, RunInfo,
+    ConditionInfo, MonitorInfo, MonitorState, MonitorsReply, ProbeInfo, RunInfo, RunStatus,
 };
 use hubbub_shared::protocol::limits::MAX_MONITORS_PER_TENANT;
 use hubbub_shared::protocol::reply::Reply;
@@ -217,11 +217,7 @@ impl<'a> Describer<'a> {
         });
         MonitorInfo {
             channel: definition.channel.clone(),
-            kind: match source {
-                MonitorSource::Job => MonitorKind::Ping,
-                MonitorSource::Probe(_) => MonitorKind::Probe,
-                _ => MonitorKind::Activity,
-            },
+            kind: source.kind(),
             state,
             spec,
             problem,
@@ -288,7 +284,9 @@ fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
         _ if has_readings && monitor.state.schedule.is_none() => MonitorState::Up,
         state => state,
     };
-    if monitor.state.is_down && !monitor.definition.source.is_job() && no_data.is_none() {
+    let has_failed = (monitor.state.runs.last()).is_some_and(|it| it.status == RunStatus::Failure);
+    let is_silent = monitor.state.is_down && !has_failed && no_data.is_none();
+    if is_silent && !monitor.definition.source.is_job() {
         faults.insert(0, "It has stopped reporting".to_owned());
     }
     let problem = if !faults.is_empty() {

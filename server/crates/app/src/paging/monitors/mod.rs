@@ -4,6 +4,7 @@
 pub(crate) mod activity;
 mod add;
 pub(crate) mod cache;
+mod changes;
 pub(crate) mod commands;
 mod condition;
 mod cron;

@@ -12,7 +12,7 @@ use hubbub_notify::probe::Probe;
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, is_topic, literal};
-use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::command::{Arguments, Command};
 use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
@@ -41,7 +41,19 @@ pub(super) fn merge(
     kept: Option<&MonitorDefinition>,
 ) -> Result<MonitorSpec> {
     let given = MonitorSpec::default().patched(command)?;
+    if command.has("ping_key") && given.ping_key.is_none() {
+        let message = "a ping key cannot be removed; regenerate the monitor's ping URL instead";
+        return Err(ProtocolError::bad_argument(message));
+    }
     let Some(kept) = kept else {
+        // Without any of these, a new monitor is a daily job.
+        let is_given = |name: &&str| command.values(name).is_ok_and(|it| !it.is_empty());
+        let checks = ["every", "cron", "expect", "warn", "probe"];
+        if !has_check(&given) && checks.iter().any(is_given) {
+            return Err(ProtocolError::bad_argument(
+                "a new monitor needs something to check; give it a schedule or a condition",
+            ));
+        }
         return Ok(given);
     };
     let mut old = kept.spec();
@@ -67,7 +79,7 @@ pub(super) fn merge(
         spec.grace = given.grace;
     }
 
-    if !has_schedule && spec.probe.is_none() && spec.expect.is_empty() && spec.warn.is_empty() {
+    if !has_check(&spec) {
         return Err(ProtocolError::bad_argument(
             "this would leave the monitor nothing to check; give it a schedule or a condition, or \
              delete it",
@@ -77,6 +89,12 @@ pub(super) fn merge(
         spec.kind = Some(MonitorKind::Activity);
     }
     Ok(spec)
+}
+
+/// Returns `true` if `spec` has a schedule, a probe or a condition.
+fn has_check(spec: &MonitorSpec) -> bool {
+    let has_conditions = !spec.expect.is_empty() || !spec.warn.is_empty();
+    has_conditions || spec.every.is_some() || spec.cron.is_some() || spec.probe.is_some()
 }
 
 /// Returns the definition of a monitor of `channel`, without an owner. A cron expression is not
@@ -90,9 +108,12 @@ pub(super) fn parse(
 ) -> Result<MonitorDefinition> {
     let source = parse_source(spec, channel, previous)?;
     let for_s = seconds_within("for", spec.r#for, Duration::ZERO..=MAX_ALERT_TIME)?;
+    let schedule = parse_schedule(spec)?;
+    let every_s = schedule.as_ref().and_then(MonitorSchedule::every_s);
     let definition = MonitorDefinition {
         channel: channel.to_string(),
-        schedule: parse_schedule(spec)?,
+        schedule,
+        is_grace_pinned: spec.grace == Some(Seconds(default_grace_s(every_s))),
         expect: parse_conditions(&spec.expect)?,
         warn: parse_conditions(&spec.warn)?,
         for_s: for_s.unwrap_or(default_for_s(&source)),
@@ -130,7 +151,7 @@ impl MonitorDefinition {
             cron: schedule.and_then(MonitorSchedule::cron),
             tz: schedule.and_then(MonitorSchedule::tz),
             grace: grace_s
-                .filter(|grace_s| *grace_s != default_grace_s)
+                .filter(|grace_s| self.is_grace_pinned || *grace_s != default_grace_s)
                 .map(Seconds),
             expect: texts(&self.expect),
             warn: texts(&self.warn),

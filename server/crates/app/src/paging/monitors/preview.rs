@@ -32,8 +32,7 @@ const MAX_SEARCH_TIME: Duration = Duration::from_secs(5);
 /// A reading, judged by the rules of a monitor that is being added.
 pub(super) struct Preview {
     pub reading: ReadingInfo,
-    /// Set if the reading is from a person's account. The history does not show whether a monitor
-    /// would have counted it.
+    /// Set unless the reading is known to [count](counts).
     pub warning: Option<Warning>,
     readings: Readings,
 }
@@ -42,7 +41,7 @@ impl Preview {
     /// Finds the latest reading for a monitor's conditions in the history of a channel or a
     /// pattern, preferably one with a usable value. Fails with `storage`.
     pub(super) async fn latest(
-        call: &OwnedCall,
+        call: &Arc<OwnedCall>,
         monitor: &MonitorDefinition,
         channel: &str,
     ) -> Result<Option<Preview>> {
@@ -79,16 +78,10 @@ impl Preview {
             at: message.time().unwrap_or_default(),
             data,
         };
-        let role = call
-            .server
-            .access
-            .cache()
-            .account(&message.from)
-            .map(|it| it.role);
-        let warning = matches!(role, Some(Role::Member | Role::Admin)).then(|| {
+        let warning = (!counts(call, message, &messages).await?).then(|| {
             WarningCode::NoEffect.saying(format!(
-                "this message is from {}, a person, so the monitor waits for the next reading; a \
-                 person's messages count only over MQTT, NATS or mail, or with a restricted token",
+                "this message is from {}, a person, so the monitor waits for the next reading; it \
+                 counts if it comes over MQTT, NATS or mail, or with a restricted token",
                 message.from
             ))
         });
@@ -131,6 +124,24 @@ impl Preview {
         readings.spans.retain(|key, _| !states.contains_key(&**key));
         monitor.judge(&readings, |_| now);
     }
+}
+
+/// Returns `true` if `message` is a device's. The history does not show whether a person's account
+/// was lent to one, but the channel's monitor may have judged one of its `recent` messages.
+async fn counts(call: &Arc<OwnedCall>, message: &Message, recent: &[Message]) -> Result<bool> {
+    let access = &call.server.access;
+    let role = access.cache().account(&message.from).map(|it| it.role);
+    if !matches!(role, Some(Role::Member | Role::Admin)) {
+        return Ok(true);
+    }
+    let channel = message.channel.clone();
+    let Some(row) = call.query(move |sql, _| db::find(sql, &channel)).await? else {
+        return Ok(false);
+    };
+    let mut judged = Vec::from_iter(row.state.verdicts.rules.values().map(|rule| rule.hlc));
+    judged.push(row.state.judged_hlc);
+    let mut own = recent.iter().filter(|it| it.from == message.from);
+    Ok(own.any(|it| it.id.is_some_and(|id| judged.contains(&id.hlc))))
 }
 
 /// Judges the latest reading of each device of a pattern's monitor, because a leak sensor may not

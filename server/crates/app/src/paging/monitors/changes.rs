@@ -1,0 +1,66 @@
+//! Describes what a second `monitor add` does to a monitor.
+
+use super::definition::{MonitorDefinition, MonitorSource};
+use super::monitor::Monitor;
+use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::feedback::{Warning, WarningCode};
+use hubbub_shared::protocol::spec::{MonitorSpec, Spec};
+
+/// Returns the clauses of a summary: what `command` changes, and which options it keeps.
+pub(super) fn describe(
+    old: &MonitorDefinition,
+    new: &MonitorDefinition,
+    command: &Command<'_>,
+) -> Vec<String> {
+    // A spec has no kind if other options imply it, so the kinds themselves are compared.
+    let changes_kind = old.source.kind() != new.source.kind();
+    let [before, after] = [old, new].map(|definition| MonitorSpec {
+        kind: changes_kind.then(|| definition.source.kind()),
+        probe: definition.source.probe().map(|it| it.public_address()),
+        ..definition.spec()
+    });
+    let mut clauses = after.changes_from(&before);
+
+    let looks_same = (&before.probe, &before.header, before.insecure)
+        == (&after.probe, &after.header, after.insecure);
+    if old.ping_key != new.ping_key && old.source.takes_pings() {
+        clauses.push("the old ping URL no longer works".to_owned());
+    } else if clauses.is_empty() || looks_same && old.source.probe() != new.source.probe() {
+        clauses.push("changed a secret".to_owned());
+    }
+    clauses.extend(after.kept_from(&before, command));
+
+    let [old_times, new_times] = [old, new].map(|it| it.schedule.as_ref().map(|it| &it.times));
+    if old_times != new_times && new.source.is_job() {
+        let channel = &new.channel;
+        clauses.push(format!(
+            "another job needs its own, such as {channel}.second"
+        ));
+    }
+    clauses
+}
+
+/// Returns the effects of a change that its `command` does not name.
+pub(super) fn side_effects(
+    old: &MonitorDefinition,
+    new: &Monitor,
+    command: &Command<'_>,
+) -> Vec<Warning> {
+    let mut messages = Vec::new();
+    let is_device = new.definition.source == MonitorSource::Device;
+    if old.source.is_job() && is_device && !command.has("kind") {
+        messages.push(format!(
+            "every message of a program in {} now counts as a sign of life, and not only a ping",
+            old.channel
+        ));
+    }
+    for condition in old.conditions() {
+        let key = &*condition.key;
+        let state = new.state.verdicts.rules.get(key);
+        if state.is_some_and(|it| it.is_open) && new.rules.iter().all(|it| it.key() != key) {
+            messages.push(format!("this resolves the alert of {}", condition.text));
+        }
+    }
+    let warn = |message| WarningCode::SideEffect.saying(message);
+    messages.into_iter().map(warn).collect()
+}
