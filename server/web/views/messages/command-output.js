@@ -17,7 +17,7 @@ const MAX_CELL_LENGTH = 500;
 /** Columns that are hidden to save width. Columns that contain only UUIDs are hidden too. */
 const HIDDEN_COLUMNS = ["port", "duration_s", "secret_id", "spec"];
 /** The fields of a reply that repeat others, or that are displayed as sentences. */
-const HIDDEN_FIELDS = ["summary", "warnings", "warning", "unchanged", "spec"];
+const HIDDEN_FIELDS = ["summary", "warnings", "warning", "unchanged", "created", "changes", "spec"];
 /** The columns of lists whose records have too many fields for one table. */
 const COLUMNS_BY_LIST = new Map([
   ["commands", ["command", "name", "usage", "description"]],
@@ -199,7 +199,8 @@ export function renderCommandOutput({ result, error }) {
       : [[key, value]],
   );
   for (const [key, value] of entries) {
-    if (HIDDEN_FIELDS.includes(key)) continue;
+    // The reply to a change has its problems as warnings.
+    if (HIDDEN_FIELDS.includes(key) || (key === "problems" && summary)) continue;
     if (key === "remark") {
       tables.push(h("p", { class: "remark" }, formatValue(value)));
       continue;

@@ -8,6 +8,8 @@ use serde_json::json;
 simulate!(
     change_that_reduces_coverage_says_so,
     change_that_keeps_coverage_has_no_warning,
+    change_says_what_it_has_kept,
+    gap_names_somebody_in_several_steps_once,
     dry_run_of_an_account_change_warns_like_the_change,
     policy_that_leaves_alerts_to_an_unreachable_default_says_so,
     narrowed_policy_says_where_its_alerts_go,
@@ -32,6 +34,28 @@ fn team(world: &World) -> Fixture {
     f.run("rotation set ops ann bob tz=UTC");
     f.run("policy set ops channels=ops rotation:ops 10m=admins");
     f
+}
+
+fn change_says_what_it_has_kept(world: &World) {
+    let mut f = team(world);
+    assert_eq!(
+        f.run("policy set ops repeat=5m")["summary"],
+        "set repeat to 5m; kept channels ops, step rotation:ops and 10m=admins"
+    );
+    let summary = text(&f.run("rotation set ops every=1d")["summary"]);
+    assert!(
+        summary.ends_with("; kept people ann and bob, tz UTC"),
+        "{summary}"
+    );
+}
+
+fn gap_names_somebody_in_several_steps_once(world: &World) {
+    let mut f = team(world);
+    let reply = f.run("policy set web channels=web person:absent 10m=person:absent");
+    assert_eq!(
+        reply["warning"],
+        "policy web pages nobody: absent has no contact method"
+    );
 }
 
 fn change_that_reduces_coverage_says_so(world: &World) {

@@ -1,6 +1,6 @@
 //! Planned silences, the limits for members, and announcements.
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, text};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Client;
 use serde_json::{Value, json};
@@ -188,6 +188,7 @@ fn silence_ends_that_of_another_only_on_purpose(world: &World) {
 
     let shortened = ann.call("silence backups 1h");
     assert_eq!(shortened.json()["silences"][0]["reason"], "away for repair");
+    assert!(text(&shortened.json()["summary"]).ends_with("; kept its reason"));
     assert_eq!(periods(&mut f), ["01T00:00 01T01:00"]);
     bob.call("silence backups off by=ann").ok();
     assert!(periods(&mut f).is_empty());

@@ -37,6 +37,7 @@ pub(crate) struct SilenceArgs {
     pattern: String,
     /// Length of the silence, such as 2h, or off to end it. With --hours, how long it recurs
     /// [default: forever]
+    #[arg(value_name = "DURATION")]
     time: Option<String>,
     /// Reason, shown in lists and in the channel's clients
     #[arg(allow_hyphen_values = true, value_parser = free_text())]

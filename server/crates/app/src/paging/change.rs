@@ -340,23 +340,18 @@ pub(crate) fn to_json(definition: &impl serde::Serialize) -> String {
     serde_json::to_string(definition).expect("a definition serializes to JSON")
 }
 
-/// Describes how the named values of something have changed, as in `changed repeat from 5m to 10m`.
-pub(super) fn describe_changes<const N: usize>(
-    old: [(&str, String); N],
-    new: [(&str, String); N],
-) -> Vec<String> {
-    let changed = std::iter::zip(old, new).filter(|(old, new)| old != new);
-    changed
-        .map(|((name, old), (_, new))| format!("changed {name} from {old} to {new}"))
-        .collect()
-}
-
-/// Returns the feedback whose summary joins `changes`, such as `changed repeat from 5m to 10m`.
-pub(super) fn summarize_changes(changes: &[String], is_dry_run: bool) -> Feedback {
+/// Returns the feedback whose summary joins `changes`, such as `changed repeat from 5m to 10m`, and
+/// the clause that says what they have `kept`.
+pub(super) fn summarize_changes(
+    changes: &[String],
+    kept: Option<String>,
+    is_dry_run: bool,
+) -> Feedback {
+    let clauses = [changes, kept.as_slice()].concat().join("; ");
     Feedback::new(match changes {
         [] => "nothing changed".to_owned(),
-        _ if is_dry_run => format!("preview, not saved: {}", changes.join("; ")),
-        _ => changes.join("; "),
+        _ if is_dry_run => format!("preview, not saved: {clauses}"),
+        _ => clauses,
     })
 }
 

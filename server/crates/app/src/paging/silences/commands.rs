@@ -179,7 +179,7 @@ fn write(
     } else if change.ended.is_empty() && author.is_none() {
         if let Some(other) = change.others.iter().rfind(|other| is_meant(other)) {
             let message = format!(
-                "{} is not yours; to lift it, name its author",
+                "{} is not yours; to lift it, name its author in the option \"by\"",
                 describe_silence(call, other)
             );
             return Err(ProtocolError::bad_argument(message).into());
@@ -312,9 +312,12 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
         );
     }
     for other in change.remaining(&call.server.access, call.login(), now) {
-        warnings.push(
-            WarningCode::Remains.saying(format!("{} remains", describe_silence(call, other))),
-        );
+        let message = format!("{} remains", describe_silence(call, other));
+        let mut warning = WarningCode::Remains.saying(message);
+        if change.is_empty() && other.recurrence.is_none() && !other.has_begun(now) {
+            warning = warning.with_hint("to lift a planned silence, give its start with --from");
+        }
+        warnings.push(warning);
     }
     if let Some(new) = &change.new {
         let period = describe_period(new, |at| call.caller.zone.readable(at));
@@ -323,9 +326,13 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
         } else {
             "planned a silence of"
         };
+        let mut summary = format!("{verb} {} {period}", new.pattern);
+        if !new.reason.is_empty() && !call.command().has("reason") {
+            summary += "; kept its reason";
+        }
         return Reply::Silences(SilencesReply {
             silences: vec![describe(new, now)],
-            feedback: Feedback::new(format!("{verb} {} {period}", new.pattern)).with(warnings),
+            feedback: Feedback::new(summary).with(warnings),
             truncated: false,
         });
     }

@@ -174,7 +174,7 @@ fn reply(
         route,
         created: old.is_none(),
         secret,
-        feedback: summarize_changes(&clauses, draft.is_dry_run).with(warnings),
+        feedback: summarize_changes(&clauses, None, draft.is_dry_run).with(warnings),
     })
 }
 

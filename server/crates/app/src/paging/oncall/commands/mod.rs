@@ -27,6 +27,7 @@ use hubbub_shared::protocol::oncall::{
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Timestamp, clock};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The maximum number of problems of which a reply warns.
@@ -140,13 +141,11 @@ pub(crate) fn reduction_warnings(
 ) -> Vec<Warning> {
     let visibility = Visibility::new(access, login.clone());
     let reductions = after.reductions(before);
-    let mut visible =
-        reductions.filter(|problem| may_see_channel(access, login.as_deref(), &problem.channel));
-    let listed = visible.by_ref().take(MAX_WARNINGS);
-    let mut warnings = Vec::new();
-    for problem in listed {
-        warnings.push(problem_warning(&redact(problem, &visibility), zone));
-    }
+    let problems = reductions
+        .filter(|problem| may_see_channel(access, login.as_deref(), &problem.channel))
+        .map(|problem| redact(problem, &visibility));
+    let mut visible = problem_warnings(problems, zone);
+    let mut warnings = Vec::from_iter(visible.by_ref().take(MAX_WARNINGS));
     if visible.next().is_some() {
         let warning = WarningCode::Incomplete.saying("there are more gaps in the coverage");
         warnings.push(warning.with_hint("hubbub oncall lists them"));
@@ -154,8 +153,23 @@ pub(crate) fn reduction_warnings(
     warnings
 }
 
+/// Describes problems. If nobody is paged, somebody who is in several steps is named only once.
+fn problem_warnings(
+    problems: impl IntoIterator<Item = CoverageProblem>,
+    zone: &ClientZone,
+) -> impl Iterator<Item = Warning> {
+    let mut gaps = BTreeSet::new();
+    let is_new = move |it: &CoverageProblem| {
+        let who = it.person.as_ref().unwrap_or(&it.recipient).clone();
+        it.impact != Impact::NobodyPaged
+            || gaps.insert((it.policy.clone(), it.channel.clone(), who, it.obstacle))
+    };
+    let problems = problems.into_iter().filter(is_new);
+    problems.map(|problem| problem_warning(&problem, zone))
+}
+
 /// Describes a problem, with its times in `zone`.
-pub(crate) fn problem_warning(problem: &CoverageProblem, zone: &ClientZone) -> Warning {
+fn problem_warning(problem: &CoverageProblem, zone: &ClientZone) -> Warning {
     let code = match problem.impact {
         Impact::NobodyPaged => WarningCode::PagesNobody,
         Impact::RecipientSkipped | Impact::StepSkipped => WarningCode::Coverage,

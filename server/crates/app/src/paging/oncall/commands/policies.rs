@@ -1,10 +1,10 @@
 //! The `policy` command.
 
 use super::rotations::{self, find_rotation};
-use super::specs::{self, format_step};
-use super::{Viewer, problem_warning};
+use super::specs;
+use super::{Viewer, problem_warnings};
 use crate::context::{OwnedCall, Result, SqlResult};
-use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
+use crate::paging::change::{Draft, change, summarize_changes};
 use crate::paging::delivery::commands::targets;
 use crate::paging::delivery::db::destinations::{Definition, DestinationId};
 use crate::paging::delivery::{DeliveryTable, Purpose};
@@ -15,9 +15,7 @@ use crate::paging::time::check_plausible;
 use crate::paging::{arguments, lists};
 use hubbub_net::rt;
 use hubbub_shared::datetime::{Tense, When};
-use hubbub_shared::duration::format_seconds;
 use hubbub_shared::encoding::json;
-use hubbub_shared::encoding::text::delivery::format_conditions;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{HUB_ALERTS, Pattern, is_system_channel, quote};
 use hubbub_shared::protocol::command::{Command, Value};
@@ -27,7 +25,7 @@ use hubbub_shared::protocol::limits::{
 };
 use hubbub_shared::protocol::oncall::PolicyReply;
 use hubbub_shared::protocol::reply::{Done, Reply};
-use hubbub_shared::protocol::spec::{OFF, PolicySpec, Spec, split_step};
+use hubbub_shared::protocol::spec::{PolicySpec, Spec, split_step};
 use hubbub_shared::zone::ClientZone;
 use hubbub_shared::{Op, clock};
 use serde::Deserialize;
@@ -89,6 +87,7 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
         }
         None => None,
     };
+    let old_table = call.server.delivery.table();
     let changed = change(call, is_dry_run, |draft| {
         run_assumed(draft)?;
         set(draft, &draft.call.command())
@@ -110,14 +109,17 @@ async fn set_and_describe(call: &Arc<OwnedCall>, is_dry_run: bool) -> Result<Rep
     let problems = viewer.problems(&changed.forecast, &[policy]);
     // The warnings about the change cover all policies, but name only the problems that are new.
     let mut warnings = changed.warnings;
-    for problem in &problems {
-        let warning = problem_warning(problem, &call.caller.zone);
+    for warning in problem_warnings(problems.clone(), &call.caller.zone) {
         if !warnings.contains(&warning) && !command.has("assume") {
             warnings.push(warning);
         }
     }
+    let kept = old_table.policies.get(&name).and_then(|old| {
+        let old = specs::of_policy_for_people(old, &old_table);
+        specs::of_policy_for_people(policy, table).kept_from(&old, command)
+    });
     Ok(Reply::Policy(Box::new(PolicyReply {
-        feedback: summarize_changes(&changes, is_dry_run).with(warnings),
+        feedback: summarize_changes(&changes, kept, is_dry_run).with(warnings),
         policy: viewer.policy(policy, Some(&channel), Some(priority), at),
         changes,
         dry_run: is_dry_run,
@@ -208,11 +210,9 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
         }
     }
 
+    let spec = specs::of_policy_for_people(&policy, &draft.table);
     let mut changes = match &old {
-        Some(old) => describe_changes(
-            summarize(old, &draft.table),
-            summarize(&policy, &draft.table),
-        ),
+        Some(old) => spec.changes_from(&specs::of_policy_for_people(old, &draft.table)),
         None => vec![format!("created policy {name}")],
     };
     if changes.is_empty() && old.as_ref() != Some(&policy) {
@@ -227,7 +227,8 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
         }
     }
     if !changes.is_empty() {
-        let [(_, channels), .., (_, steps)] = summarize(&policy, &draft.table);
+        let steps = spec.steps.join(" ");
+        let channels = policy.patterns().join(",");
         let entry = format!("{}; pages {steps} for {channels}", changes.join("; "));
         draft.put_policy(&name, Some(policy), &entry)?;
     }
@@ -370,32 +371,6 @@ impl StepParser<'_, '_> {
             }
         }
     }
-}
-
-/// Returns a policy's parts as the command takes them, with outside targets masked.
-fn summarize(policy: &Policy, table: &DeliveryTable) -> [(&'static str, String); 5] {
-    let or_none = |text: String| match &*text {
-        "" => "none".to_owned(),
-        _ => text,
-    };
-    let recipient = |recipient: &Recipient| match recipient {
-        Recipient::Target(id) if let Some(stored) = table.get(*id) => stored.target.masked(),
-        _ => recipient.to_string(),
-    };
-    let step = |step| format_step(step, recipient);
-    let channels = Vec::from_iter(policy.channels.iter().map(Pattern::as_str)).join(",");
-    let conditions = format_conditions(&policy.filter.conditions());
-    let interval =
-        |seconds: Option<u64>, none: &str| seconds.map_or(none.to_owned(), format_seconds);
-    let ack_timeout = interval(policy.ack_timeout_s, OFF);
-    let steps = Vec::from_iter(policy.steps.iter().map(step)).join(" ");
-    [
-        ("channels", or_none(channels)),
-        ("conditions", or_none(conditions)),
-        ("repeat", interval(policy.repeat_s, "auto")),
-        ("acknowledgment timeout", ack_timeout),
-        ("steps", steps),
-    ]
 }
 
 /// Deletes a policy. The default policy is reset to paging the admins instead.

@@ -1,9 +1,9 @@
 //! The `rotation` and `rotations` commands.
 
-use super::specs::{DEFAULT_SHIFT_S, default_hand_over};
+use super::specs::{self, DEFAULT_SHIFT_S, default_hand_over};
 use super::{Viewer, view};
 use crate::context::{OwnedCall, Result, SqlResult};
-use crate::paging::change::{Draft, change, describe_changes, summarize_changes};
+use crate::paging::change::{Draft, change, summarize_changes};
 use crate::paging::delivery::DeliveryTable;
 use crate::paging::delivery::commands::contacts::require_account;
 use crate::paging::oncall::forecast::HORIZON;
@@ -53,6 +53,7 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
         }
     };
 
+    let old_table = call.server.delivery.table();
     let changed = change(&call, is_dry_run, work).await?;
     let name = command.required("name")?;
     let rotation = find_rotation(&changed.table, &name)?;
@@ -71,9 +72,18 @@ pub(crate) async fn rotation(call: Arc<OwnedCall>) -> Result<Reply> {
     } else if action == Some("set") {
         warnings.extend(describe_leaver(rotation, &call.caller.zone, changed.now));
     }
+    let old = old_table.rotation(&name).filter(|_| action == Some("set"));
+    let kept = old.and_then(|old| {
+        // The start is no option that lasts: it follows from the order of the shifts.
+        let spec = RotationSpec {
+            start: None,
+            ..specs::of_rotation(rotation)
+        };
+        spec.kept_from(&specs::of_rotation(old), command)
+    });
     Ok(Reply::Rotation(Box::new(RotationReply {
         rotation: viewer.rotation(rotation, shifts),
-        feedback: summarize_changes(&changed.value, is_dry_run).with(warnings),
+        feedback: summarize_changes(&changed.value, kept, is_dry_run).with(warnings),
         changes: changed.value,
         dry_run: is_dry_run,
     })))
@@ -319,6 +329,17 @@ fn check_repeatable(command: &Command<'_>, name: &str) -> Result<()> {
         return Err(ProtocolError::bad_argument(message));
     }
     Ok(())
+}
+
+/// Describes how the named values of something have changed, as in `changed repeat from 5m to 10m`.
+fn describe_changes<const N: usize>(
+    old: [(&str, String); N],
+    new: [(&str, String); N],
+) -> Vec<String> {
+    let changed = std::iter::zip(old, new).filter(|(old, new)| old != new);
+    changed
+        .map(|((name, old), (_, new))| format!("changed {name} from {old} to {new}"))
+        .collect()
 }
 
 fn summarize(schedule: &RotationSchedule) -> [(&'static str, String); 5] {

@@ -1,5 +1,6 @@
 //! The specs of stored policies and rotations, and the defaults that they leave out.
 
+use crate::paging::delivery::DeliveryTable;
 use crate::paging::oncall::policy::{Policy, PolicyStep, Recipient};
 use crate::paging::oncall::rotation::{Rotation, RotationSchedule};
 use crate::paging::time::{Hours, TimeSpec};
@@ -39,8 +40,21 @@ pub(super) fn of_policy(policy: &Policy) -> PolicySpec {
     }
 }
 
+/// Like [`of_policy`], with the masked address of each outside target.
+pub(super) fn of_policy_for_people(policy: &Policy, table: &DeliveryTable) -> PolicySpec {
+    let recipient = |recipient: &Recipient| match recipient {
+        Recipient::Target(id) if let Some(stored) = table.get(*id) => stored.target.masked(),
+        _ => recipient.to_string(),
+    };
+    let steps = policy.steps.iter().map(|step| format_step(step, recipient));
+    PolicySpec {
+        steps: steps.collect(),
+        ..of_policy(policy)
+    }
+}
+
 /// Formats a step as `policy set` takes it.
-pub(super) fn format_step(step: &PolicyStep, recipient: impl Fn(&Recipient) -> String) -> String {
+fn format_step(step: &PolicyStep, recipient: impl Fn(&Recipient) -> String) -> String {
     let recipients = Vec::from_iter(step.recipients.iter().map(recipient)).join(",");
     match step.after_s {
         0 => recipients,
