@@ -85,7 +85,7 @@ impl When {
     ///
     /// A local time that recurs means its closest occurrence in `tense`. One that the clocks skip
     /// moves forward by the length of the gap, as in RFC 5545, section 3.3.5. A day alone means its
-    /// start, except that a coming day in words keeps the current time of day, as in ntfy.
+    /// start. In the future tense, a day in words keeps the current time of day, as in ntfy.
     ///
     /// # Errors
     /// Those of `zone`, and `bad-argument` if there is no such day.
@@ -302,17 +302,21 @@ fn resolve_local(
 ) -> Option<Timestamp> {
     let local_now = to_zoned(now, zone.clone());
     let today = local_now.date();
+    let is_day_alone = time.is_none();
+    let time = time.unwrap_or(match (day, tense) {
+        (Some(Day::Date(_) | Day::FromToday(..0) | Day::Weekday(_, Some(Tense::Past))), _) => {
+            Time::midnight()
+        }
+        (Some(Day::FromToday(0)), Tense::Present) | (_, Tense::Future) => local_now.time(),
+        (_, Tense::Past | Tense::Present) => Time::midnight(),
+    });
     let (weekday, skips_today, tense) = match day {
         Some(Day::Weekday(weekday, Some(own_tense))) => (Some(weekday), true, own_tense),
         Some(Day::Weekday(weekday, None)) => {
-            (Some(weekday), time.is_none() && tense != Tense::Past, tense)
+            (Some(weekday), is_day_alone && tense != Tense::Past, tense)
         }
         _ => (None, false, tense),
     };
-    let time = time.unwrap_or(match (day, tense) {
-        (Some(Day::Date(_) | Day::FromToday(..0)), _) | (_, Tense::Past) => Time::midnight(),
-        _ => local_now.time(),
-    });
     let step = if tense == Tense::Past { -1 } else { 1 };
 
     let date = match day {
@@ -518,6 +522,15 @@ mod tests {
         assert_eq!(start("20:15"), "2026-12-17 20:15:00 CET");
         assert_eq!(start("Thu 20:15"), "2026-12-17 20:15:00 CET");
         assert_eq!(start("20:14"), "2026-12-18 20:14:00 CET");
+    }
+
+    #[test]
+    fn period_starts_with_its_day() {
+        let start = |text| resolve(text, NOW, Tense::Present).expect(text);
+        assert_eq!(start("tomorrow"), "2026-12-18 00:00:00 CET");
+        assert_eq!(start("Mon"), "2026-12-21 00:00:00 CET");
+        assert_eq!(start("next Mon"), "2026-12-21 00:00:00 CET");
+        assert_eq!(start("today"), start("now"));
     }
 
     #[test]
