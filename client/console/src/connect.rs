@@ -7,6 +7,7 @@ use crate::output::{OutputFormat, print_notice};
 use crate::units::parse_timeout;
 use crate::{credentials, known_servers, link};
 use clap::Args;
+use clap::builder::{StringValueParser, TypedValueParser};
 use hubbub_client::{Client, DenialReason, Error, Fingerprint, Options};
 use hubbub_shared::config_file;
 use hubbub_shared::encoding::escape::escape_text;
@@ -85,6 +86,7 @@ pub struct Globals {
         env = "HUBBUB_TOKEN",
         global = true,
         value_name = "TOKEN",
+        value_parser = StringValueParser::new().map(trim_token),
         hide_short_help = true
     )]
     #[arg(hide_env_values = true)]
@@ -402,6 +404,11 @@ async fn log_in_with_operator_token(
 ) -> Result<Box<RawValue>, Failure> {
     let reply = client.command("login", json!({ "token": token })).await;
     reply.map_err(|error| Failure::from(error).with_token_source(OPERATOR_TOKEN_SOURCE))
+}
+
+/// Removes what `$(cat FILE)` keeps of a file from Windows: a byte order mark and a carriage return.
+fn trim_token(text: String) -> String {
+    text.trim_start_matches('\u{feff}').trim().to_owned()
 }
 
 /// Returns the host of `server` if that is one address of another machine, written as `HOST` or

@@ -5,7 +5,7 @@
 
 use content_inspector::ContentType;
 use encoding_rs::{UTF_8, WINDOWS_1252};
-use encoding_rs_io::DecodeReaderBytes;
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::sync::LazyLock;
@@ -66,6 +66,8 @@ pub fn is_binary(bytes: &[u8]) -> bool {
         // This only means that the first KiB has no NUL, like many small encrypted files. Neither
         // 8-bit text nor a terminal's output has the first few control characters.
         ContentType::UTF_8 => bytes.iter().any(|byte| *byte <= 6),
+        // The Encoding Standard has no UTF-32, and would take its mark for that of UTF-16.
+        ContentType::UTF_32LE | ContentType::UTF_32BE => true,
         content_type => content_type.is_binary(),
     }
 }
@@ -115,7 +117,11 @@ impl LineReader {
         // UTF-16 must be converted before it is split into lines. Other input bypasses the
         // converter, which would hold back a first line of less than three bytes.
         let input: Box<dyn Read + Send> = match Charset::for_bom(start) {
-            Some(_) => Box::new(DecodeReaderBytes::new(input)),
+            Some(_) => Box::new(
+                DecodeReaderBytesBuilder::new()
+                    .utf8_passthru(true)
+                    .build(input),
+            ),
             None => Box::new(input),
         };
         Ok(Self(BufReader::with_capacity(Self::BUFFER_BYTES, input)))
@@ -186,11 +192,13 @@ mod tests {
     fn invalid_byte_spares_the_rest_of_utf8() {
         let log = ["\u{feff}磁盘 ✗ M".as_bytes(), b"\xfcller"].concat();
         assert_eq!(decode(&log), "磁盘 ✗ Müller");
+        assert_eq!(lines(Cursor::new(log)), ["磁盘 ✗ Müller"]);
         assert!(matches!(decode("Tür".as_bytes()), Cow::Borrowed(_)));
     }
 
     #[test]
     fn random_bytes_are_binary_but_terminal_output_is_not() {
+        assert!(is_binary(b"\xff\xfe\0\0u\0\0\0"));
         assert!(is_binary(b"\x8c\x0d\x04\x09\x03\xf2"));
         assert!(!is_binary(b"M\xfcller \x1b[1m50%\x08\x07\r\n\x1a"));
     }

@@ -182,6 +182,9 @@ fn standard_input_may_be_saved_on_windows() {
             json!({"op": "hello", "name": format!("bob{index}"), "password": "grüne-Drachen"});
         hub.client(Encoding::Json).call_json(hello).ok();
     }
+    let token = run("token create bob0", b"");
+    let command = format!("pub ops hello --token \u{feff}{}\r", token.trim());
+    Program::hubbub(&hub, command.split(' ')).finish().ok();
 }
 
 #[test]
