@@ -19,7 +19,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         Encoding::Text,
         "
         bob> create alerts keep=forever
-        bob= ok created alerts
+        bob= ok created alerts; it is durable, with the retention forever
         bob> publish alerts before
         bob= ok published alerts to 0
         ",

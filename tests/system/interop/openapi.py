@@ -195,6 +195,7 @@ def alerting():
     alert = command("alert", action="open", channel="ops", key="db1", title="db1", text="disk full")["alert"]
     wait_until(lambda: query("alerts", alert_id=alert["id"])["alerts"][0].get("deliveries"))
     command("silence", channel="ops", reason="maintenance", **{"for": "1h"})
+    assert command("silence", channel="backups", hours="2-4", tz="UTC")["silences"][0]["spec"]
     assert query("silences")["silences"] and query("routes")["routes"] and query("pushkey")["key"]
     command("alert", action="ack", channel="ops", key="db1", **{"for": "1h"})
     command("alert", action="resolve", channel="ops", key="db1", note="freed some space")
