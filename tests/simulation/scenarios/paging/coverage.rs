@@ -56,6 +56,12 @@ fn gap_names_somebody_in_several_steps_once(world: &World) {
         reply["warning"],
         "policy web pages nobody: absent has no contact method"
     );
+
+    // The gap of a shift does not stand for one that lasts.
+    f.run("account add away role=member");
+    f.run("rotation set web absent away tz=UTC");
+    let reply = f.run("policy set web rotation:web 10m=person:absent");
+    assert!(text(&reply["warning"]).contains("pages nobody: absent has no contact method"));
 }
 
 fn change_that_reduces_coverage_says_so(world: &World) {

@@ -12,6 +12,7 @@ simulate!(
     condition_on_a_job_says_that_messages_count,
     new_limit_judges_a_device_with_the_account_of_a_person,
     new_address_starts_without_verdicts,
+    removed_schedule_says_that_its_alert_is_resolved,
     secrets_stay_with_their_host,
     every_option_outlasts_a_change_of_another,
     replace_states_everything,
@@ -117,6 +118,12 @@ fn new_limit_judges_a_device_with_the_account_of_a_person(world: &World) {
     world.advance(5 * SECOND);
     assert_eq!(f.monitor_state("freezer"), "down");
     assert_eq!(f.unresolved(), ["freezer should-be-below--10"]);
+
+    let own_login = f.token("root");
+    f.login(&own_login).call("publish freezer 99").ok();
+    f.run(r#"monitor add freezer expect="< 50""#);
+    world.advance(5 * SECOND);
+    assert_eq!(f.unresolved(), NOTHING);
 }
 
 fn new_address_starts_without_verdicts(world: &World) {
@@ -135,6 +142,18 @@ fn new_address_starts_without_verdicts(world: &World) {
     assert_eq!(f.monitor_state("api"), "up");
 }
 
+fn removed_schedule_says_that_its_alert_is_resolved(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add fridge every=2s grace=1s expect="< 5""#);
+    world.advance(10 * SECOND);
+    assert_eq!(f.unresolved(), ["fridge heartbeat"]);
+
+    let reply = f.run("monitor add fridge every=off");
+    assert!(text(&reply["warning"]).contains("resolves the alert for the missing report"));
+    world.advance(SECOND);
+    assert_eq!(f.unresolved(), NOTHING);
+}
+
 fn secrets_stay_with_their_host(world: &World) {
     let mut f = Fixture::start(world.hub());
     let options = r#"header="X-Key: s3cret" insecure=on every=30s"#;
@@ -144,7 +163,7 @@ fn secrets_stay_with_their_host(world: &World) {
     assert_eq!(Receiver.next("new").headers["x-key"], "s3cret");
     assert_eq!(f.monitor("api")["kind"], "probe");
     assert_eq!(f.monitor("api")["spec"]["insecure"], true);
-    let reply = f.run("monitor add api header=X-Key:other priority=max dry_run=validate");
+    let reply = f.run("monitor add api header=X-Key:other insecure=off dry_run=validate");
     assert!(text(&reply["summary"]).contains("changed a secret"));
 
     let elsewhere = new.replace("127.0.0.1", "localhost");

@@ -134,6 +134,14 @@ impl Probe {
             && own.port_or_known_default() == other.port_or_known_default()
     }
 
+    /// Returns `true` if `other` looks the same, but has another query or another value in a header.
+    pub fn differs_secretly(&self, other: &Probe) -> bool {
+        let has_other_query =
+            self.address != other.address && self.public_address() == other.public_address();
+        has_other_query
+            || self.headers != other.headers && self.header_names() == other.header_names()
+    }
+
     /// Returns the names of the headers, as they were written.
     pub fn header_names(&self) -> Vec<String> {
         let names = self.headers.iter().map(|header| header.name.clone());

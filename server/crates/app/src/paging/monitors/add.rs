@@ -386,7 +386,8 @@ fn write(
     let inherits_alert =
         old.is_none() && alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some();
     let patterns = server.effects.monitors.current_patterns(sql)?;
-    let mut monitor = patterns.complete(request.to_row(old, now), now);
+    let mut monitor = patterns.complete(request.to_row(old.clone(), now), now);
+    let effects = old.map(|old| changes::side_effects(&old, &monitor, &call.command()));
     monitor.state.is_down |= inherits_alert;
 
     if definition.source.is_channel() {
@@ -416,8 +417,6 @@ fn write(
     if let Some(preview) = preview {
         preview.apply(&mut monitor, now);
     }
-    let effects =
-        (existing.as_ref()).map(|old| changes::side_effects(old, &monitor, &call.command()));
     let mut reply = MonitorReply {
         created: existing.is_none(),
         unchanged: !request.is_change(),

@@ -1,7 +1,9 @@
 //! Describes what a second `monitor add` does to a monitor.
 
+use super::db::MonitorRow;
 use super::definition::{MonitorDefinition, MonitorSource};
 use super::monitor::Monitor;
+use super::state;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::spec::{MonitorSpec, Spec};
@@ -21,11 +23,10 @@ pub(super) fn describe(
     });
     let mut clauses = after.changes_from(&before);
 
-    let looks_same = (&before.probe, &before.header, before.insecure)
-        == (&after.probe, &after.header, after.insecure);
+    let probes = old.source.probe().zip(new.source.probe());
     if old.ping_key != new.ping_key && old.source.takes_pings() {
         clauses.push("the old ping URL no longer works".to_owned());
-    } else if clauses.is_empty() || looks_same && old.source.probe() != new.source.probe() {
+    } else if clauses.is_empty() || probes.is_some_and(|(old, new)| old.differs_secretly(new)) {
         clauses.push("changed a secret".to_owned());
     }
     clauses.extend(after.kept_from(&before, command));
@@ -41,24 +42,31 @@ pub(super) fn describe(
 }
 
 /// Returns the effects of a change that its `command` does not name.
-pub(super) fn side_effects(
-    old: &MonitorDefinition,
-    new: &Monitor,
-    command: &Command<'_>,
-) -> Vec<Warning> {
+pub(super) fn side_effects(old: &MonitorRow, new: &Monitor, command: &Command<'_>) -> Vec<Warning> {
     let mut messages = Vec::new();
     let is_device = new.definition.source == MonitorSource::Device;
-    if old.source.is_job() && is_device && !command.has("kind") {
+    if old.definition.source.is_job() && is_device && !command.has("kind") {
         messages.push(format!(
             "every message of a program in {} now counts as a sign of life, and not only a ping",
-            old.channel
+            new.definition.channel
         ));
     }
-    for condition in old.conditions() {
-        let key = &*condition.key;
-        let state = new.state.verdicts.rules.get(key);
-        if state.is_some_and(|it| it.is_open) && new.rules.iter().all(|it| it.key() != key) {
-            messages.push(format!("this resolves the alert of {}", condition.text));
+    if old.state.is_down && !state::may_be_down(new) {
+        messages.push("this resolves the alert for the missing report".to_owned());
+    }
+    for rule in old.definition.rules() {
+        let key = rule.key();
+        let is_open = old
+            .state
+            .verdicts
+            .rules
+            .get(key)
+            .is_some_and(|it| it.is_open);
+        if is_open && new.rules.iter().all(|it| it.key() != key) {
+            let subject = rule
+                .condition()
+                .map_or(format!("the {key}"), |it| it.text.clone());
+            messages.push(format!("this resolves the alert of {subject}"));
         }
     }
     let warn = |message| WarningCode::SideEffect.saying(message);

@@ -1,7 +1,7 @@
 //! The reading by which `monitor add` shows its verdict at once.
 
 use super::condition::Reading;
-use super::db;
+use super::db::{self, MonitorRow};
 use super::definition::MonitorDefinition;
 use super::monitor::Monitor;
 use super::readings::{Arrival, Readings};
@@ -78,10 +78,10 @@ impl Preview {
             at: message.time().unwrap_or_default(),
             data,
         };
-        let warning = (!counts(call, message, &messages).await?).then(|| {
+        let warning = (!counts(call, message).await?).then(|| {
             WarningCode::NoEffect.saying(format!(
-                "this message is from {}, a person, so the monitor waits for the next reading; it \
-                 counts if it comes over MQTT, NATS or mail, or with a restricted token",
+                "this message is from {}, a person, so the monitor waits for the next reading, \
+                 which must come over MQTT, NATS or mail, or with a restricted token",
                 message.from
             ))
         });
@@ -127,21 +127,24 @@ impl Preview {
 }
 
 /// Returns `true` if `message` is a device's. The history does not show whether a person's account
-/// was lent to one, but the channel's monitor may have judged one of its `recent` messages.
-async fn counts(call: &Arc<OwnedCall>, message: &Message, recent: &[Message]) -> Result<bool> {
+/// was lent to one, but the channel's monitor may have judged this message.
+async fn counts(call: &Arc<OwnedCall>, message: &Message) -> Result<bool> {
     let access = &call.server.access;
     let role = access.cache().account(&message.from).map(|it| it.role);
     if !matches!(role, Some(Role::Member | Role::Admin)) {
         return Ok(true);
     }
     let channel = message.channel.clone();
-    let Some(row) = call.query(move |sql, _| db::find(sql, &channel)).await? else {
+    let unsaved = &call.server.paging.activity.unsaved;
+    if unsaved.lock().contains_key(channel.as_str()) {
+        call.server.save_activity().await?;
+    }
+    let row = call.query(move |sql, _| db::find(sql, &channel)).await?;
+    let (Some(MonitorRow { state, .. }), Some(id)) = (row, message.id) else {
         return Ok(false);
     };
-    let mut judged = Vec::from_iter(row.state.verdicts.rules.values().map(|rule| rule.hlc));
-    judged.push(row.state.judged_hlc);
-    let mut own = recent.iter().filter(|it| it.from == message.from);
-    Ok(own.any(|it| it.id.is_some_and(|id| judged.contains(&id.hlc))))
+    let mut rules = state.verdicts.rules.values();
+    Ok(state.judged_hlc == id.hlc || rules.any(|rule| rule.hlc == id.hlc))
 }
 
 /// Judges the latest reading of each device of a pattern's monitor, because a leak sensor may not

@@ -153,19 +153,14 @@ pub(crate) fn reduction_warnings(
     warnings
 }
 
-/// Describes problems. If nobody is paged, somebody who is in several steps is named only once.
+/// Describes problems. If nobody is paged, several steps can lead to one sentence, which is said once.
 fn problem_warnings(
     problems: impl IntoIterator<Item = CoverageProblem>,
     zone: &ClientZone,
 ) -> impl Iterator<Item = Warning> {
-    let mut gaps = BTreeSet::new();
-    let is_new = move |it: &CoverageProblem| {
-        let who = it.person.as_ref().unwrap_or(&it.recipient).clone();
-        it.impact != Impact::NobodyPaged
-            || gaps.insert((it.policy.clone(), it.channel.clone(), who, it.obstacle))
-    };
-    let problems = problems.into_iter().filter(is_new);
-    problems.map(|problem| problem_warning(&problem, zone))
+    let mut said = BTreeSet::new();
+    let warnings = problems.into_iter().map(|it| problem_warning(&it, zone));
+    warnings.filter(move |warning| said.insert(warning.message.clone()))
 }
 
 /// Describes a problem, with its times in `zone`.

@@ -211,11 +211,17 @@ fn set(draft: &mut Draft<'_>, command: &Command<'_>) -> SqlResult<(Vec<String>, 
     }
 
     let spec = specs::of_policy_for_people(&policy, &draft.table);
-    let mut changes = match &old {
-        Some(old) => spec.changes_from(&specs::of_policy_for_people(old, &draft.table)),
+    let old_spec = old
+        .as_ref()
+        .map(|old| specs::of_policy_for_people(old, &draft.table));
+    let mut changes = match &old_spec {
+        Some(old_spec) => spec.changes_from(old_spec),
         None => vec![format!("created policy {name}")],
     };
-    if changes.is_empty() && old.as_ref() != Some(&policy) {
+    if let (Some(old), Some(old_spec)) = (&old, &old_spec)
+        && (changes.is_empty() && *old != policy
+            || old.steps != policy.steps && old_spec.steps == spec.steps)
+    {
         changes.push("replaced recipients with new ones of the same names".to_owned());
     }
     for id in policy.targets() {
