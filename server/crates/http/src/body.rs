@@ -3,6 +3,7 @@
 use super::error::HttpError;
 use super::transport::SharedSocket;
 use bytes::Bytes;
+use bytesize::ByteSize;
 use futures::FutureExt;
 use http_body_util::BodyExt;
 use hubbub_broker::quota::QuotaPermit;
@@ -174,7 +175,7 @@ pub(super) fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
     if length > max {
         return Err(HttpError::new(
             41301,
-            format!("request body exceeds the limit of {max} bytes"),
+            format!("request body exceeds the limit of {}", ByteSize(max as u64)),
         ));
     }
     Ok(())

@@ -8,6 +8,7 @@ use crate::error::HttpError;
 use crate::request::HttpRequest;
 use crate::response::{self, Response, ResponseExt};
 use crate::session::HttpSession;
+use bytesize::ByteSize;
 use flate2::Crc;
 use hubbub_app::attachments::{
     Attachments, CHUNK_BYTES, StoredAttachment, UNKNOWN_TYPE, UPLOAD_IDLE_TIMEOUT_MS, Upload,
@@ -101,8 +102,8 @@ impl HttpSession {
             return Err(HttpError::new(
                 41301,
                 format!(
-                    "file exceeds this server's attachment storage of {} bytes",
-                    files.budget
+                    "file exceeds this server's attachment storage of {}",
+                    ByteSize(files.budget)
                 ),
             ));
         }
