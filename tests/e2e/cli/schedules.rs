@@ -66,20 +66,14 @@ fn schedules_are_listed_and_canceled() {
 #[test]
 fn invalid_times_are_explained() {
     let hub = Hub::start();
+    let past = hubbub(&hub, ["pub", "ops", "x", "--at", "2020-01-01 9:30"]);
+    assert!(
+        past.failed(EXIT_REJECTED)
+            .contains("Wed 1 Jan 2020 at 09:30"),
+        "{past:?}"
+    );
     for (args, expected) in [
         (["pub", "ops", "x", "--at", "whenever"], "such as 9:30"),
-        (
-            ["pub", "ops", "x", "--at", "2020-01-01 9:30"],
-            "Wed 1 Jan 2020 at 09:30",
-        ),
-    ] {
-        let refused = hubbub(&hub, args);
-        assert!(
-            refused.failed(EXIT_REJECTED).contains(expected),
-            "{refused:?}"
-        );
-    }
-    for (args, expected) in [
         (["pub", "ops", "x", "--in", "soon"], "try 500ms"),
         (
             ["pub", "ops", "-", "--in", "1h"],

@@ -560,10 +560,10 @@ fn channels_swap_policies_without_being_left_to_the_default() {
 
     let changes = changes(&hub).split_off(seen);
     let expected = [
-        "from x to y,x",
-        "from y to x,y",
-        "from y,x to y",
-        "from x,y to x",
+        "from x to y and x;",
+        "from y to x and y;",
+        "from y and x to y;",
+        "from x and y to x;",
     ];
     assert_eq!(changes.len(), expected.len(), "{changes:?}");
     for (change, expected) in changes.iter().zip(expected) {
