@@ -14,7 +14,7 @@ use hubbub_net::rt;
 use hubbub_shared::names::{Pattern, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::delivery::{
-    ConditionInfo, MonitorInfo, MonitorState, MonitorsReply, ProbeInfo, RunInfo, RunStatus,
+    ConditionInfo, MonitorInfo, MonitorState, MonitorsReply, ProbeInfo, RunInfo,
 };
 use hubbub_shared::protocol::limits::MAX_MONITORS_PER_TENANT;
 use hubbub_shared::protocol::reply::Reply;
@@ -284,8 +284,7 @@ fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
         _ if has_readings && monitor.state.schedule.is_none() => MonitorState::Up,
         state => state,
     };
-    let has_failed = (monitor.state.runs.last()).is_some_and(|it| it.status == RunStatus::Failure);
-    let is_silent = monitor.state.is_down && !has_failed && no_data.is_none();
+    let is_silent = monitor.state.is_down && !monitor.state.has_failed() && no_data.is_none();
     if is_silent && !monitor.definition.source.is_job() {
         faults.insert(0, "It has stopped reporting".to_owned());
     }

@@ -85,6 +85,11 @@ impl State {
         self.is_down || self.verdicts.rules.values().any(|rule| rule.is_open)
     }
 
+    /// Returns `true` if the latest run has reported a failure.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.runs.last().map(|run| run.status) == Some(RunStatus::Failure)
+    }
+
     /// Puts a schedule into effect. The clock restarts only if the times differ, because
     /// configuration management adds the same monitor again and again.
     pub(crate) fn set_schedule(&mut self, schedule: Option<&MonitorSchedule>, now: Timestamp) {

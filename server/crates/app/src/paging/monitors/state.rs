@@ -219,8 +219,8 @@ fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
 /// Returns `false` if a monitor no longer has a reason for the alert with [`HEARTBEAT_KEY`]: a
 /// schedule, or a failure that its channel has reported.
 pub(super) fn may_be_down(monitor: &Monitor) -> bool {
-    let has_failed = monitor.state.runs.last().map(|run| run.status) == Some(RunStatus::Failure);
-    monitor.state.schedule.is_some() || has_failed && monitor.definition.source.is_channel()
+    monitor.state.schedule.is_some()
+        || monitor.state.has_failed() && monitor.definition.source.is_channel()
 }
 
 /// Returns the earliest step of any rule, with its due time.
