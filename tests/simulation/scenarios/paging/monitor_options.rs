@@ -11,6 +11,8 @@ simulate!(
     off_creates_no_monitor_and_removes_no_key,
     condition_on_a_job_says_that_messages_count,
     new_limit_judges_a_device_with_the_account_of_a_person,
+    job_counts_messages_only_on_request,
+    new_limit_takes_over_a_fault_without_its_reading,
     new_address_starts_without_verdicts,
     removed_schedule_says_that_its_alert_is_resolved,
     secrets_stay_with_their_host,
@@ -124,6 +126,50 @@ fn new_limit_judges_a_device_with_the_account_of_a_person(world: &World) {
     f.run(r#"monitor add freezer expect="< 50""#);
     world.advance(5 * SECOND);
     assert_eq!(f.unresolved(), NOTHING);
+}
+
+fn job_counts_messages_only_on_request(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run("monitor add named every=1d kind=ping");
+    let url = text(&f.run("monitor add pinged every=1d")["ping_url"]);
+    let path = &url[url.find("/v1/").unwrap()..];
+    f.hub.http(&format!("GET {path}/1"), &[], "");
+    world.advance(SECOND);
+
+    for channel in ["named", "pinged"] {
+        let add = format!(r#"monitor add {channel} warn="contains done""#);
+        assert_eq!(f.operator.call(&add).code(), "bad-argument");
+        f.reading(world, channel, "done");
+        assert_eq!(f.monitor(channel)["kind"], "ping");
+        assert_eq!(f.unresolved(), ["pinged heartbeat"]);
+
+        let reply = f.run(&format!("{add} kind=activity"));
+        assert_eq!(reply["monitor"]["kind"], "activity");
+    }
+}
+
+fn new_limit_takes_over_a_fault_without_its_reading(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    for name in ["freezer", "rooms.*"] {
+        f.run(&format!(r#"monitor add {name} expect="temp < -15" for=1m"#));
+    }
+    for (topic, temp) in [("freezer", 3), ("rooms/cellar", 3), ("rooms/shed", -12)] {
+        f.reading(world, topic, &format!(r#"{{"temp":{temp}}}"#));
+        for _ in 0..25 {
+            f.reading(world, topic, r#"{"battery":90}"#);
+        }
+    }
+    world.advance(60 * SECOND);
+    assert_eq!(f.unresolved().len(), 3);
+
+    let reply = f.run(r#"monitor add freezer expect="temp < -10" dry_run=on"#);
+    assert!(text(&reply["warning"]).contains("resolves the alert of temp < -15"));
+    f.run(r#"monitor add freezer expect="temp < -10""#);
+    let reply = f.run(r#"monitor add rooms.* expect="temp < -10""#);
+    assert!(text(&reply["warning"]).contains("resolves 2 alerts"));
+    world.advance(5 * SECOND);
+    let expected = ["freezer", "rooms.cellar"].map(|it| format!("{it} temp-should-be-below--10"));
+    assert_eq!(f.unresolved(), expected);
 }
 
 fn new_address_starts_without_verdicts(world: &World) {

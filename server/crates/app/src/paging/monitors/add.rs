@@ -1,14 +1,14 @@
 //! `monitor add`, which creates a monitor or changes the options that it names.
 
 use super::commands::{
-    announce, check_owner, load, locked_channels, monitored_channel, reply, take_ownership,
+    announce, check_owner, locked_channels, monitored_channel, reply, take_ownership,
 };
 use super::db::{self, MonitorRow};
 use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
 use super::list::Describer;
 use super::monitor::{Monitor, State};
 use super::preview::{Preview, judge_devices};
-use super::{changes, options, state};
+use super::{changes, faults, options, state};
 use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
 use crate::context::usage::{self, StoredResource, StoredUsage};
@@ -62,14 +62,17 @@ impl Request {
         }
 
         // Errors may quote the existing options, which are not for everybody who can write.
-        let existing = load(call, channel.as_str()).await?;
+        let key = channel.to_string();
+        let row = call.query(move |sql, _| db::find(sql, &key)).await?;
+        let row = row.filter(|row| row.definition.source.is_explicit());
+        let existing = row.as_ref().map(|row| row.definition.clone());
         let is_plain = given.kind.is_none() && given.probe.is_none() && !is_replacement;
         match &existing {
             Some(existing) => check_owner(call, existing, false)?,
             None if is_plain && looks_like_host(&name) => return Err(address_as_channel()),
             None => {}
         }
-        let kept = existing.as_ref().filter(|_| !is_replacement);
+        let kept = row.as_ref().filter(|_| !is_replacement);
         let mut spec = options::merge(&command, kept)?;
         if kept.is_none() && is_topic(&name) {
             spec.kind.get_or_insert(MonitorKind::Activity);
@@ -94,12 +97,11 @@ impl Request {
             let resolve = move || options::resolve_cron(&expression, zone.as_deref());
             *tz = Some(rt::unblock(resolve).await?);
         }
-        // A configuration file that spells out the default does not differ from the monitor.
-        if is_replacement
-            && let Some(old) = &existing
-            && old.schedule == definition.schedule
-        {
-            definition.is_grace_pinned &= old.is_grace_pinned;
+        // A configuration file that spells out a default does not differ from the monitor.
+        if is_replacement && let Some(old) = &existing {
+            definition.is_grace_pinned &=
+                old.is_grace_pinned || old.schedule != definition.schedule;
+            definition.is_kind_pinned &= old.is_kind_pinned || old.source != definition.source;
         }
         Ok(Request {
             definition,
@@ -109,6 +111,12 @@ impl Request {
 
     fn is_change(&self) -> bool {
         self.existing.as_ref() != Some(&self.definition)
+    }
+
+    /// Returns `true` if the monitor had conditions, and gets others.
+    fn replaces_conditions(&self) -> bool {
+        let differs = |old: &MonitorDefinition| old.conditions().ne(self.definition.conditions());
+        (self.existing.as_ref()).is_some_and(|old| old.has_conditions() && differs(old))
     }
 
     /// Checks that the caller may replace the existing monitor. Fails with `not-allowed`.
@@ -289,6 +297,12 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
 
     let read = call.query(move |sql, call| {
         let now = hubbub_store::now(sql)?;
+        let old = db::find(sql, &request.definition.channel)?;
+        let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        let changed = patterns.complete(request.to_row(old.clone(), now), now);
+        let effects = changes::side_effects(old.as_ref(), &changed, &call.command());
+
+        // The verdicts are those of the preview alone.
         let MonitorRow { definition, state } = request.to_row(None, now);
         let mut monitor = Monitor {
             rules: definition.rules(),
@@ -304,10 +318,10 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
             preview.apply(&mut monitor, now);
         }
         let summary = format!("preview, not saved: {}", request.summary(call));
-        Ok(MonitorReply {
-            created: request.existing.is_none(),
-            ..reply(sql, call, monitor, summary, preview.as_ref())?
-        })
+        let mut reply = reply(sql, call, monitor, summary, preview.as_ref())?;
+        reply.created = request.existing.is_none();
+        reply.feedback.warn(effects);
+        Ok(reply)
     });
     read.await
 }
@@ -318,6 +332,10 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
     let (definition, mut reply) = loop {
         let request = Request::parse(call).await?;
         let definition = request.definition.clone();
+        // The faults that new conditions take over must be the latest.
+        if request.replaces_conditions() {
+            call.server.save_activity().await?;
+        }
         let preview = if definition.is_probe() {
             None
         } else {
@@ -387,7 +405,7 @@ fn write(
         old.is_none() && alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some();
     let patterns = server.effects.monitors.current_patterns(sql)?;
     let mut monitor = patterns.complete(request.to_row(old.clone(), now), now);
-    let effects = old.map(|old| changes::side_effects(&old, &monitor, &call.command()));
+    let mut effects = changes::side_effects(old.as_ref(), &monitor, &call.command());
     monitor.state.is_down |= inherits_alert;
 
     if definition.source.is_channel() {
@@ -404,9 +422,20 @@ fn write(
         if let Some(preview) = preview.filter(|preview| preview.warning.is_none()) {
             preview.apply(&mut monitor, now);
         }
+        if let Some(old) = old.filter(|old| !old.definition.is_probe()) {
+            faults::take_over(&mut monitor, &old.definition, &old.state);
+        }
     }
     if request.is_change() {
         store(sql, &monitor, existing.is_none(), now)?;
+    }
+    if let Some(old) = existing
+        && definition.source.is_pattern()
+        && request.replaces_conditions()
+    {
+        let patterns = server.effects.monitors.current_patterns(sql)?;
+        let resolved = faults::take_over_for_devices(sql, &patterns, old, now)?;
+        effects.extend(changes::resolved_for_devices(resolved));
     }
     // The headers of a replaced probe are secrets.
     if (existing.as_ref()).is_some_and(|old| old.is_probe() && old.source != definition.source) {
@@ -422,7 +451,7 @@ fn write(
         unchanged: !request.is_change(),
         ..reply(sql, call, monitor, request.summary(call), preview)?
     };
-    reply.feedback.warn(effects.unwrap_or_default());
+    reply.feedback.warn(effects);
     Ok(reply)
 }
 

@@ -4,6 +4,7 @@ use super::db::MonitorRow;
 use super::definition::{MonitorDefinition, MonitorSource};
 use super::monitor::Monitor;
 use super::state;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::spec::{MonitorSpec, Spec};
@@ -17,7 +18,7 @@ pub(super) fn describe(
     // A spec has no kind if other options imply it, so the kinds themselves are compared.
     let changes_kind = old.source.kind() != new.source.kind();
     let [before, after] = [old, new].map(|definition| MonitorSpec {
-        kind: changes_kind.then(|| definition.source.kind()),
+        kind: (changes_kind || definition.is_kind_pinned).then(|| definition.source.kind()),
         probe: definition.source.probe().map(|it| it.public_address()),
         ..definition.spec()
     });
@@ -42,7 +43,14 @@ pub(super) fn describe(
 }
 
 /// Returns the effects of a change that its `command` does not name.
-pub(super) fn side_effects(old: &MonitorRow, new: &Monitor, command: &Command<'_>) -> Vec<Warning> {
+pub(super) fn side_effects(
+    old: Option<&MonitorRow>,
+    new: &Monitor,
+    command: &Command<'_>,
+) -> Vec<Warning> {
+    let Some(old) = old else {
+        return Vec::new();
+    };
     let mut messages = Vec::new();
     let is_device = new.definition.source == MonitorSource::Device;
     if old.definition.source.is_job() && is_device && !command.has("kind") {
@@ -56,13 +64,7 @@ pub(super) fn side_effects(old: &MonitorRow, new: &Monitor, command: &Command<'_
     }
     for rule in old.definition.rules() {
         let key = rule.key();
-        let is_open = old
-            .state
-            .verdicts
-            .rules
-            .get(key)
-            .is_some_and(|it| it.is_open);
-        if is_open && new.rules.iter().all(|it| it.key() != key) {
+        if new.retires(key) {
             let subject = rule
                 .condition()
                 .map_or(format!("the {key}"), |it| it.text.clone());
@@ -71,4 +73,11 @@ pub(super) fn side_effects(old: &MonitorRow, new: &Monitor, command: &Command<'_
     }
     let warn = |message| WarningCode::SideEffect.saying(message);
     messages.into_iter().map(warn).collect()
+}
+
+/// Returns the warning that a change of a pattern's monitor resolves `count` alerts, if it does.
+pub(super) fn resolved_for_devices(count: usize) -> Option<Warning> {
+    let alerts = pluralize(count, "alert");
+    let message = format!("this resolves {alerts} of the conditions that it removes");
+    (count > 0).then(|| WarningCode::SideEffect.saying(message))
 }

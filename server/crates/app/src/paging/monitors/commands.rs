@@ -313,10 +313,7 @@ pub(super) async fn monitored_channel(call: &Arc<OwnedCall>) -> Result<Pattern> 
     Ok(pattern)
 }
 
-pub(super) async fn load(
-    call: &Arc<OwnedCall>,
-    channel: &str,
-) -> Result<Option<MonitorDefinition>> {
+async fn load(call: &Arc<OwnedCall>, channel: &str) -> Result<Option<MonitorDefinition>> {
     let channel = channel.to_owned();
     call.query(move |sql, _| db::definition(sql, &channel))
         .await

@@ -46,6 +46,8 @@ struct Criteria {
     exclusions: Vec<Pattern>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_grace_pinned: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_kind_pinned: bool,
 }
 
 macro_rules! select {
@@ -110,6 +112,14 @@ pub fn matching(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<String>, Err
     let mut channels: Vec<String> = sql.query(select, &[&prefix, &prefix_end(prefix)])?;
     channels.retain(|channel| pattern.matches(channel));
     Ok(channels)
+}
+
+/// Returns the rows of the channels that match a pattern and have an unresolved alert.
+pub(crate) fn alerting(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<MonitorRow>, Error> {
+    let mut rows: Vec<MonitorRow> =
+        sql.query(select!("is_alerting AND scope <> 'pattern'"), &[])?;
+    rows.retain(|row| pattern.matches(&row.definition.channel));
+    Ok(rows)
 }
 
 /// Returns the number of monitored channels without an unresolved alert, and the number with one.
@@ -208,6 +218,7 @@ pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> 
         probe: monitor.source.probe().cloned(),
         exclusions: monitor.source.exclusions().to_vec(),
         is_grace_pinned: monitor.is_grace_pinned,
+        is_kind_pinned: monitor.is_kind_pinned,
     };
     sql.execute(
         update,
@@ -372,6 +383,7 @@ impl FromRow for MonitorRow {
         let definition = MonitorDefinition {
             channel: row.take("channel")?,
             source,
+            is_kind_pinned: criteria.is_kind_pinned,
             schedule: schedule.clone().filter(|_| !inherits_schedule),
             is_grace_pinned: criteria.is_grace_pinned,
             expect: criteria.expect,

@@ -16,6 +16,8 @@ pub struct MonitorDefinition {
     /// The channel or the pattern.
     pub channel: String,
     pub(crate) source: MonitorSource,
+    /// Whether somebody has given the kind of a job, although that is the default.
+    pub(crate) is_kind_pinned: bool,
     /// The monitor's own schedule. A channel without one follows that of a pattern, if any.
     pub(crate) schedule: Option<MonitorSchedule>,
     /// Whether somebody has given the grace period although it equals its default, so that it must

@@ -10,6 +10,7 @@ mod condition;
 mod cron;
 pub mod db;
 pub mod definition;
+mod faults;
 mod judge;
 pub(crate) mod list;
 mod monitor;

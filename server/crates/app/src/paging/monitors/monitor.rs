@@ -85,6 +85,12 @@ impl State {
         self.is_down || self.verdicts.rules.values().any(|rule| rule.is_open)
     }
 
+    /// Returns `true` if a run has ever been reported, as opposed to missed.
+    pub(crate) fn has_reported(&self) -> bool {
+        let is_reported = |run: &Run| !matches!(run.status, RunStatus::Missed | RunStatus::Excused);
+        self.success_at.is_some() || self.runs.iter().any(is_reported)
+    }
+
     /// Returns `true` if the latest run has reported a failure.
     pub(crate) fn has_failed(&self) -> bool {
         self.runs.last().map(|run| run.status) == Some(RunStatus::Failure)
@@ -111,6 +117,12 @@ impl Monitor {
                 && (rule.condition()).is_some_and(|condition| condition.field.is_none());
             (rule.pattern.is_none() || state.is_some() || needs_no_field).then_some((rule, state))
         })
+    }
+
+    /// Returns `true` if the alert with this key is open, but its rule no longer applies.
+    pub(crate) fn retires(&self, key: &str) -> bool {
+        let state = self.state.verdicts.rules.get(key);
+        state.is_some_and(|it| it.is_open) && self.rules.iter().all(|rule| rule.key() != key)
     }
 
     /// Returns `true` if only patterns have covered the channel, and none of them checks it now.

@@ -2,6 +2,7 @@
 
 use super::condition::Condition;
 use super::cron::CronSchedule;
+use super::db::MonitorRow;
 use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
 use super::probes;
 use crate::context::Result;
@@ -36,16 +37,17 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the spec that `command` asks for. It has the options of `kept` that the command omits,
 /// unless they belong to something that it replaces. Fails with `bad-argument`.
-pub(super) fn merge(
-    command: &Command<'_>,
-    kept: Option<&MonitorDefinition>,
-) -> Result<MonitorSpec> {
+pub(super) fn merge(command: &Command<'_>, kept: Option<&MonitorRow>) -> Result<MonitorSpec> {
     let given = MonitorSpec::default().patched(command)?;
     if command.has("ping_key") && given.ping_key.is_none() {
         let message = "a ping key cannot be removed; regenerate the monitor's ping URL instead";
         return Err(ProtocolError::bad_argument(message));
     }
-    let Some(kept) = kept else {
+    let Some(MonitorRow {
+        definition: kept,
+        state,
+    }) = kept
+    else {
         // Without any of these, a new monitor is a daily job.
         let is_given = |name: &&str| command.values(name).is_ok_and(|it| !it.is_empty());
         let checks = ["every", "cron", "expect", "warn", "probe"];
@@ -58,6 +60,16 @@ pub(super) fn merge(
     };
     let mut old = kept.spec();
 
+    // A device's monitor that has only an interval so far looks like a job's, until that reports.
+    let is_known_job = kept.source.is_job() && (kept.is_kind_pinned || state.has_reported());
+    if given.probe.is_some() {
+        old.kind = None;
+    } else if is_known_job && has_conditions(&given) && !command.has("kind") {
+        return Err(ProtocolError::bad_argument(
+            "only pings count for this job, but with a condition, any program's message in its \
+             channel would count as a success; if you mean that, give the kind activity too",
+        ));
+    }
     // Secrets and the trust in a certificate stay with their host.
     if let Some(probe) = kept.source.probe()
         && command.has("probe")
@@ -93,8 +105,11 @@ pub(super) fn merge(
 
 /// Returns `true` if `spec` has a schedule, a probe or a condition.
 fn has_check(spec: &MonitorSpec) -> bool {
-    let has_conditions = !spec.expect.is_empty() || !spec.warn.is_empty();
-    has_conditions || spec.every.is_some() || spec.cron.is_some() || spec.probe.is_some()
+    has_conditions(spec) || spec.every.is_some() || spec.cron.is_some() || spec.probe.is_some()
+}
+
+fn has_conditions(spec: &MonitorSpec) -> bool {
+    !spec.expect.is_empty() || !spec.warn.is_empty()
 }
 
 /// Returns the definition of a monitor of `channel`, without an owner. A cron expression is not
@@ -112,6 +127,7 @@ pub(super) fn parse(
     let every_s = schedule.as_ref().and_then(MonitorSchedule::every_s);
     let definition = MonitorDefinition {
         channel: channel.to_string(),
+        is_kind_pinned: spec.kind == Some(MonitorKind::Ping),
         schedule,
         is_grace_pinned: spec.grace == Some(Seconds(default_grace_s(every_s))),
         expect: parse_conditions(&spec.expect)?,
@@ -141,9 +157,9 @@ impl MonitorDefinition {
         };
         let grace_s = schedule.map(|schedule| schedule.grace_s);
         let exclusions = self.source.exclusions().iter();
+        let is_plain_device = self.source == MonitorSource::Device && !self.has_conditions();
         MonitorSpec {
-            kind: (self.source == MonitorSource::Device && !self.has_conditions())
-                .then_some(MonitorKind::Activity),
+            kind: (self.is_kind_pinned || is_plain_device).then(|| self.source.kind()),
             probe: probe.map(Probe::address),
             header: probe.map(Probe::header_names).unwrap_or_default(),
             insecure: probe.is_some_and(Probe::is_insecure),
@@ -192,8 +208,7 @@ fn parse_source(
 ) -> Result<MonitorSource> {
     let invalid = |message| Err(ProtocolError::bad_argument(message));
     let is_pattern = channel.has_wildcards();
-    let has_conditions = !spec.expect.is_empty() || !spec.warn.is_empty();
-    let takes_readings = is_pattern || has_conditions || spec.probe.is_some();
+    let takes_readings = is_pattern || has_conditions(spec) || spec.probe.is_some();
     if takes_readings && spec.kind == Some(MonitorKind::Ping) {
         return invalid(
             "a monitor with conditions, a probe or a pattern cannot be of the kind ping",
@@ -220,7 +235,7 @@ fn parse_source(
     if is_pattern {
         let exclusions = parse_exclusions(&spec.exclude)?;
         Ok(MonitorSource::Pattern { exclusions })
-    } else if has_conditions || spec.kind == Some(MonitorKind::Activity) {
+    } else if has_conditions(spec) || spec.kind == Some(MonitorKind::Activity) {
         Ok(MonitorSource::Device)
     } else {
         Ok(MonitorSource::Job)
@@ -290,7 +305,7 @@ fn parse_schedule(spec: &MonitorSpec) -> Result<Option<MonitorSchedule>> {
             expression: Vec::from_iter(expression.split_whitespace()).join(" "),
             tz: spec.tz.clone(),
         },
-        _ if spec.expect.is_empty() && spec.warn.is_empty() => Recurrence::Every(DEFAULT_EVERY_S),
+        _ if !has_conditions(spec) => Recurrence::Every(DEFAULT_EVERY_S),
         _ if grace_s.is_none() => return Ok(None),
         _ => {
             return Err(ProtocolError::bad_argument(

@@ -80,8 +80,8 @@ impl Preview {
         };
         let warning = (!counts(call, message).await?).then(|| {
             WarningCode::NoEffect.saying(format!(
-                "this message is from {}, a person, so the monitor waits for the next reading, \
-                 which must come over MQTT, NATS or mail, or with a restricted token",
+                "this message is from {}, a person, so it may be no reading; a person's \
+                 messages count only over MQTT, NATS or mail, or with a restricted token",
                 message.from
             ))
         });
