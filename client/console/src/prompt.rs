@@ -96,12 +96,7 @@ fn read_piped_line() -> io::Result<Option<String>> {
     };
 
     let line = reader.next_line(MAX_ANSWER_BYTES)?;
-    // Nobody could type such a password.
-    if line.as_ref().is_some_and(|line| line.contains('\0')) {
-        let message =
-            "it has NUL bytes, as UTF-16 without a byte order mark does; save it as UTF-8";
-        return Err(io::Error::other(message));
-    }
+    lossy::refuse_nul(line.as_deref().unwrap_or_default())?;
     Ok(line)
 }
 

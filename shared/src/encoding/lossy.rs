@@ -80,7 +80,7 @@ fn is_utf8(bytes: &[u8]) -> bool {
 ///
 /// # Errors
 /// [`ErrorKind::FileTooLarge`] as soon as there are more than `max_mib` MiB, and
-/// [`ErrorKind::InvalidData`] if the input is binary.
+/// [`ErrorKind::InvalidData`] if the input is binary or has a NUL.
 pub fn read(input: impl Read, max_mib: u64) -> io::Result<String> {
     let max_bytes = max_mib << 20;
     let mut bytes = Vec::new();
@@ -90,7 +90,19 @@ pub fn read(input: impl Read, max_mib: u64) -> io::Result<String> {
         return Err(io::Error::new(ErrorKind::FileTooLarge, message));
     }
     require_text(&bytes)?;
-    Ok(decode(&bytes).replace("\r\n", "\n"))
+    let text = decode(&bytes);
+    refuse_nul(&text)?;
+    Ok(text.replace("\r\n", "\n"))
+}
+
+/// Fails with [`ErrorKind::InvalidData`] if a text has a NUL, which nobody types.
+pub fn refuse_nul(text: &str) -> io::Result<()> {
+    if text.contains('\0') {
+        let message =
+            "it has NUL bytes, as UTF-16 without a byte order mark does; save it as UTF-8";
+        return Err(io::Error::new(ErrorKind::InvalidData, message));
+    }
+    Ok(())
 }
 
 fn require_text(bytes: &[u8]) -> io::Result<()> {
@@ -225,6 +237,8 @@ mod tests {
         let kind = |result: io::Result<String>| result.unwrap_err().kind();
         assert_eq!(kind(read(io::repeat(b'x'), 1)), ErrorKind::FileTooLarge);
         assert_eq!(kind(read(&b"\x1f\x8b\0"[..], 1)), ErrorKind::InvalidData);
+        let unmarked = read(&b"a\0=\0"[..], 1).unwrap_err();
+        assert!(unmarked.to_string().contains("UTF-16"));
         let mut endless = LineReader::new(io::repeat(b'x')).unwrap();
         let error = endless.next_line(100).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::FileTooLarge);
