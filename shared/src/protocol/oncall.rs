@@ -372,8 +372,8 @@ pub enum Impact {
 
 impl CoverageProblem {
     /// Returns one sentence, such as `policy ops pages nobody: ann has no contact method`.
-    /// `format_time` is given each time, and `recipient` stands for the step's recipient.
-    pub fn describe(&self, recipient: &str, format_time: impl Fn(Timestamp) -> String) -> String {
+    /// `format_time` is given each time.
+    pub fn describe(&self, format_time: impl Fn(Timestamp) -> String) -> String {
         let CoverageProblem { policy, step, .. } = self;
         let mut text = match self.impact {
             Impact::RecipientSkipped => format!("step {step} of policy {policy} skips somebody"),
@@ -385,10 +385,26 @@ impl CoverageProblem {
                 text += &format!(" {word} {}", format_time(at));
             }
         }
-        let who = self.person.as_deref().unwrap_or(recipient);
+        let who = &self.subject();
         match self.obstacle {
             Obstacle::CannotRead => format!("{text}: {who} may not read {}", self.channel),
             obstacle => format!("{text}: {who} {}", obstacle.predicate(who)),
+        }
+    }
+
+    /// Returns the person who cannot be paged, or else the step's recipient in words.
+    fn subject(&self) -> String {
+        if let Some(person) = &self.person {
+            return person.clone();
+        }
+        match self.recipient.split_once(':') {
+            Some(("rotation", name)) => match name.strip_suffix("+1") {
+                Some(name) => format!("the backup shift of the rotation {name}"),
+                None => format!("the rotation {name}"),
+            },
+            Some(("person", name)) => name.to_owned(),
+            Some(_) => "an outside service".to_owned(),
+            None => self.recipient.clone(),
         }
     }
 }
@@ -396,7 +412,7 @@ impl CoverageProblem {
 impl fmt::Display for CoverageProblem {
     /// Writes the result of [`CoverageProblem::describe`], with times in UTC.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.describe(&self.recipient, |at| Rfc3339::new(at).to_string()))
+        f.write_str(&self.describe(|at| Rfc3339::new(at).to_string()))
     }
 }
 

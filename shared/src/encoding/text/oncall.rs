@@ -223,7 +223,7 @@ pub(super) fn oncall(reply: &OncallReply, rows: &mut RowWriter<'_>) -> String {
     }
     let mut problems = unused_warnings(&reply.rotations, &reply.policies);
     for problem in &reply.problems {
-        problems.push(problem.describe(&problem.recipient, rows.format_time));
+        problems.push(problem.describe(rows.format_time));
     }
     for problem in &problems {
         rows.row(&format!("problem: {problem}"));

@@ -48,7 +48,7 @@ pub(crate) async fn run(globals: &Globals, args: OncallArgs) -> Result<(), Failu
 
         let mut problems = unused_warnings(&reply.rotations, &reply.policies);
         for problem in &reply.problems {
-            problems.push(problem.describe(&problem.recipient, local_time));
+            problems.push(problem.describe(local_time));
         }
         if problems.is_empty() {
             out.text("\nNo problems in the next two weeks.\n")?;

@@ -275,19 +275,6 @@ impl Inspection<'_> {
         zone.map(|it| it.readable(at)).unwrap_or_default()
     }
 
-    fn describe_gap(&self, gap: &CoverageProblem) -> String {
-        let recipient = match gap.recipient.split_once(':') {
-            Some(("rotation", name)) => match name.strip_suffix("+1") {
-                Some(name) => format!("the backup shift of the rotation {name}"),
-                None => format!("the rotation {name}"),
-            },
-            Some(("person", name)) => name.to_owned(),
-            Some(_) => "an outside service".to_owned(),
-            None => gap.recipient.clone(),
-        };
-        gap.describe(&recipient, |at| self.readable_time(at))
-    }
-
     /// Returns the problem that policies have gaps in the next two weeks. The built-in default
     /// policy is left out, because it has a gap only if no admin can be notified.
     fn coverage_gaps(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
@@ -308,7 +295,7 @@ impl Inspection<'_> {
             .filter(|it| it.impact >= Impact::StepSkipped && is_stored(&it.policy));
         for mut gap in gaps.take(MAX_ALERT_MEMBERS / 2) {
             gap.channel = self.server.public_name(&gap.channel).to_owned();
-            lines.push(self.describe_gap(&gap));
+            lines.push(gap.describe(|at| self.readable_time(at)));
             // The member's name omits the times, and for quiet hours the person. A gap that recurs,
             // shrinks or moves to the next person's quiet hours therefore does not page again.
             let person = match gap.obstacle {

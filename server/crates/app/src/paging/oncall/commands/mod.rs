@@ -169,7 +169,7 @@ fn problem_warning(problem: &CoverageProblem, zone: &ClientZone) -> Warning {
         Impact::NobodyPaged => WarningCode::PagesNobody,
         Impact::RecipientSkipped | Impact::StepSkipped => WarningCode::Coverage,
     };
-    code.saying(problem.describe(&problem.recipient, |at| zone.readable(at)))
+    code.saying(problem.describe(|at| zone.readable(at)))
 }
 
 /// Returns `true` if `login` may read a channel, or some of those that a pattern matches.
