@@ -107,7 +107,8 @@ pub fn refuse_nul(text: &str) -> io::Result<()> {
 
 fn require_text(bytes: &[u8]) -> io::Result<()> {
     if is_binary(bytes) {
-        return Err(io::Error::new(ErrorKind::InvalidData, "it is not text"));
+        let message = "it is not text, or it is UTF-16 without a byte order mark";
+        return Err(io::Error::new(ErrorKind::InvalidData, message));
     }
     Ok(())
 }

@@ -13,6 +13,8 @@ simulate!(
     new_limit_judges_a_device_with_the_account_of_a_person,
     job_counts_messages_only_on_request,
     new_limit_takes_over_a_fault_without_its_reading,
+    fault_keeps_its_age_only_under_a_new_limit,
+    pattern_says_which_changes_resolve_alerts,
     new_address_starts_without_verdicts,
     removed_schedule_says_that_its_alert_is_resolved,
     secrets_stay_with_their_host,
@@ -139,6 +141,11 @@ fn job_counts_messages_only_on_request(world: &World) {
     for channel in ["named", "pinged"] {
         let add = format!(r#"monitor add {channel} warn="contains done""#);
         assert_eq!(f.operator.call(&add).code(), "bad-argument");
+        let whole = json!({
+            "op": "monitor", "action": "add", "channel": channel, "every": "1d",
+            "warn": "contains done", "replace": true
+        });
+        assert_eq!(f.operator.call_json(whole).code(), "bad-argument");
         f.reading(world, channel, "done");
         assert_eq!(f.monitor(channel)["kind"], "ping");
         assert_eq!(f.unresolved(), ["pinged heartbeat"]);
@@ -170,6 +177,47 @@ fn new_limit_takes_over_a_fault_without_its_reading(world: &World) {
     world.advance(5 * SECOND);
     let expected = ["freezer", "rooms.cellar"].map(|it| format!("{it} temp-should-be-below--10"));
     assert_eq!(f.unresolved(), expected);
+}
+
+fn fault_keeps_its_age_only_under_a_new_limit(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    for name in ["replaced", "added", "rooms.*"] {
+        f.run(&format!(r#"monitor add {name} expect="< 5" for=1m"#));
+    }
+    for topic in ["replaced", "added", "rooms/hall"] {
+        f.reading(world, topic, "11");
+    }
+    world.advance(50 * SECOND);
+    f.run(r#"monitor add replaced expect="< 10""#);
+    f.run(r#"monitor add added expect="< 5 and < 10""#);
+    f.run(r#"monitor add rooms.* expect="< 10""#);
+    world.advance(20 * SECOND);
+    assert_eq!(
+        f.unresolved(),
+        [
+            "added should-be-below-5",
+            "replaced should-be-below-10",
+            "rooms.hall should-be-below-10"
+        ]
+    );
+}
+
+fn pattern_says_which_changes_resolve_alerts(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add rooms.* expect="< 5" every=2s"#);
+    f.reading(world, "rooms/hall", "11");
+    world.advance(10 * SECOND);
+    assert_eq!(f.unresolved().len(), 2);
+
+    for (options, expected) in [
+        ("every=off dry_run=on", "resolves 1 alert of"),
+        ("exclude=rooms.hall", "resolves 2 alerts of"),
+    ] {
+        let reply = f.run(&format!("monitor add rooms.* {options}"));
+        assert!(text(&reply["warning"]).contains(expected), "{reply}");
+    }
+    world.advance(SECOND);
+    assert_eq!(f.unresolved(), NOTHING);
 }
 
 fn new_address_starts_without_verdicts(world: &World) {

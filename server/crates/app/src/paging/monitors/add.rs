@@ -65,14 +65,17 @@ impl Request {
         let key = channel.to_string();
         let row = call.query(move |sql, _| db::find(sql, &key)).await?;
         let row = row.filter(|row| row.definition.source.is_explicit());
-        let existing = row.as_ref().map(|row| row.definition.clone());
         let is_plain = given.kind.is_none() && given.probe.is_none() && !is_replacement;
-        match &existing {
-            Some(existing) => check_owner(call, existing, false)?,
+        match &row {
+            Some(row) => {
+                check_owner(call, &row.definition, false)?;
+                options::check_stays_job(row, &command, &given)?;
+            }
             None if is_plain && looks_like_host(&name) => return Err(address_as_channel()),
             None => {}
         }
-        let kept = row.as_ref().filter(|_| !is_replacement);
+        let existing = row.map(|row| row.definition);
+        let kept = existing.as_ref().filter(|_| !is_replacement);
         let mut spec = options::merge(&command, kept)?;
         if kept.is_none() && is_topic(&name) {
             spec.kind.get_or_insert(MonitorKind::Activity);
@@ -300,7 +303,8 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let old = db::find(sql, &request.definition.channel)?;
         let patterns = call.server.effects.monitors.current_patterns(sql)?;
         let changed = patterns.complete(request.to_row(old.clone(), now), now);
-        let effects = changes::side_effects(old.as_ref(), &changed, &call.command());
+        let effects =
+            changes::side_effects(sql, &patterns, old.as_ref(), &changed, &call.command())?;
 
         // The verdicts are those of the preview alone.
         let MonitorRow { definition, state } = request.to_row(None, now);
@@ -405,7 +409,7 @@ fn write(
         old.is_none() && alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some();
     let patterns = server.effects.monitors.current_patterns(sql)?;
     let mut monitor = patterns.complete(request.to_row(old.clone(), now), now);
-    let mut effects = changes::side_effects(old.as_ref(), &monitor, &call.command());
+    let effects = changes::side_effects(sql, &patterns, old.as_ref(), &monitor, &call.command())?;
     monitor.state.is_down |= inherits_alert;
 
     if definition.source.is_channel() {
@@ -419,11 +423,12 @@ fn write(
             is_team,
             needs_durable,
         )?;
-        if let Some(preview) = preview.filter(|preview| preview.warning.is_none()) {
-            preview.apply(&mut monitor, now);
-        }
+        // This comes first, because the history does not say for how long a fault has lasted.
         if let Some(old) = old.filter(|old| !old.definition.is_probe()) {
             faults::take_over(&mut monitor, &old.definition, &old.state);
+        }
+        if let Some(preview) = preview.filter(|preview| preview.warning.is_none()) {
+            preview.apply(&mut monitor, now);
         }
     }
     if request.is_change() {
@@ -433,9 +438,7 @@ fn write(
         && definition.source.is_pattern()
         && request.replaces_conditions()
     {
-        let patterns = server.effects.monitors.current_patterns(sql)?;
-        let resolved = faults::take_over_for_devices(sql, &patterns, old, now)?;
-        effects.extend(changes::resolved_for_devices(resolved));
+        faults::take_over_for_devices(sql, &patterns.with(definition), old, now)?;
     }
     // The headers of a replaced probe are secrets.
     if (existing.as_ref()).is_some_and(|old| old.is_probe() && old.source != definition.source) {

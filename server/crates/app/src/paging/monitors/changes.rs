@@ -1,13 +1,17 @@
 //! Describes what a second `monitor add` does to a monitor.
 
-use super::db::MonitorRow;
+use super::db::{self, MonitorRow};
 use super::definition::{MonitorDefinition, MonitorSource};
 use super::monitor::Monitor;
+use super::patterns::PatternMonitors;
 use super::state;
+use crate::context::SqlResult;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::feedback::{Warning, WarningCode};
 use hubbub_shared::protocol::spec::{MonitorSpec, Spec};
+use hubbub_store::Sql;
 
 /// Returns the clauses of a summary: what `command` changes, and which options it keeps.
 pub(super) fn describe(
@@ -44,12 +48,14 @@ pub(super) fn describe(
 
 /// Returns the effects of a change that its `command` does not name.
 pub(super) fn side_effects(
+    sql: &mut dyn Sql,
+    patterns: &PatternMonitors,
     old: Option<&MonitorRow>,
     new: &Monitor,
     command: &Command<'_>,
-) -> Vec<Warning> {
+) -> SqlResult<Vec<Warning>> {
     let Some(old) = old else {
-        return Vec::new();
+        return Ok(Vec::new());
     };
     let mut messages = Vec::new();
     let is_device = new.definition.source == MonitorSource::Device;
@@ -71,13 +77,30 @@ pub(super) fn side_effects(
             messages.push(format!("this resolves the alert of {subject}"));
         }
     }
+    if new.definition.source.is_pattern() && old.definition != new.definition {
+        let count = count_retired(
+            sql,
+            &patterns.with(&new.definition),
+            &new.definition.channel,
+        )?;
+        if count > 0 {
+            let alerts = pluralize(count, "alert");
+            messages.push(format!("this resolves {alerts} of the pattern's devices"));
+        }
+    }
     let warn = |message| WarningCode::SideEffect.saying(message);
-    messages.into_iter().map(warn).collect()
+    Ok(messages.into_iter().map(warn).collect())
 }
 
-/// Returns the warning that a change of a pattern's monitor resolves `count` alerts, if it does.
-pub(super) fn resolved_for_devices(count: usize) -> Option<Warning> {
-    let alerts = pluralize(count, "alert");
-    let message = format!("this resolves {alerts} of the conditions that it removes");
-    (count > 0).then(|| WarningCode::SideEffect.saying(message))
+/// Returns the number of alerts in the channels of `pattern` that would not apply with `patterns`.
+fn count_retired(sql: &mut dyn Sql, patterns: &PatternMonitors, pattern: &str) -> SqlResult<usize> {
+    let now = hubbub_store::now(sql)?;
+    let mut count = 0;
+    for row in db::alerting(sql, &Pattern::parse(pattern)?)? {
+        let device = patterns.complete(row, now);
+        let keys = device.state.verdicts.rules.keys();
+        count += keys.filter(|key| device.retires(key)).count();
+        count += usize::from(device.state.is_down && !state::may_be_down(&device));
+    }
+    Ok(count)
 }

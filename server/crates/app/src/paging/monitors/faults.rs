@@ -14,22 +14,23 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::names::Pattern;
 use hubbub_store::HubLock;
 
-/// Gives a verdict to each of a monitor's conditions that has none, if one of `old` had a fault in
-/// the same field.
-pub(super) fn take_over(monitor: &mut Monitor, old: &MonitorDefinition, old_state: &State) {
+/// Gives a verdict to each of a monitor's conditions that has none, if one that it has lost from
+/// `old` had a fault in the same field. Returns `true` if there is any.
+pub(super) fn take_over(monitor: &mut Monitor, old: &MonitorDefinition, old_state: &State) -> bool {
+    let is_lost = |it: &&Condition| monitor.rules.iter().all(|rule| rule.key() != &*it.key);
+    let lost = Vec::from_iter(old.conditions().filter(is_lost));
     let states = &mut monitor.state.verdicts.rules;
+    let count = states.len();
     for condition in monitor.rules.iter().filter_map(|rule| rule.condition()) {
-        if states.contains_key(&*condition.key) {
-            continue;
-        }
-        let successor = |previous: &Condition| {
+        let successor = lost.iter().find_map(|previous| {
             let state = old_state.verdicts.rules.get(&*previous.key)?;
             succeed(condition, previous, state)
-        };
-        if let Some(state) = old.conditions().find_map(successor) {
-            states.insert(condition.key.to_string(), state);
+        });
+        if let Some(state) = successor {
+            states.entry(condition.key.to_string()).or_insert(state);
         }
     }
+    states.len() > count
 }
 
 /// Returns the first state of `condition`, if the `state` of `previous` has a value for it.
@@ -50,23 +51,20 @@ fn succeed(condition: &Condition, previous: &Condition, state: &RuleState) -> Op
     })
 }
 
-/// Applies [`take_over`] to the alerting devices of a pattern, whose monitor was `old` before
-/// `patterns`. Returns the number of their alerts that no longer apply.
+/// Applies [`take_over`] to the devices of a pattern, whose monitor was `old` before `patterns`.
 pub(super) fn take_over_for_devices(
     sql: &mut dyn HubLock,
     patterns: &PatternMonitors,
     old: &MonitorDefinition,
     now: Timestamp,
-) -> SqlResult<usize> {
-    let mut resolved = 0;
-    for row in db::alerting(sql, &Pattern::parse(&old.channel)?)? {
-        let mut device = patterns.complete(row.clone(), now);
-        take_over(&mut device, old, &row.state);
-        db::update(sql, &device.definition, &device.state)?;
-        resolved += old
-            .conditions()
-            .filter(|it| device.retires(&it.key))
-            .count();
+) -> SqlResult<()> {
+    let channels = db::matching(sql, &Pattern::parse(&old.channel)?)?;
+    for row in db::load(sql, &channels)? {
+        let old_state = row.state.clone();
+        let mut device = patterns.complete(row, now);
+        if take_over(&mut device, old, &old_state) {
+            db::update(sql, &device.definition, &device.state)?;
+        }
     }
-    Ok(resolved)
+    Ok(())
 }

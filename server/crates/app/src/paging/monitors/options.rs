@@ -37,17 +37,16 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the spec that `command` asks for. It has the options of `kept` that the command omits,
 /// unless they belong to something that it replaces. Fails with `bad-argument`.
-pub(super) fn merge(command: &Command<'_>, kept: Option<&MonitorRow>) -> Result<MonitorSpec> {
+pub(super) fn merge(
+    command: &Command<'_>,
+    kept: Option<&MonitorDefinition>,
+) -> Result<MonitorSpec> {
     let given = MonitorSpec::default().patched(command)?;
     if command.has("ping_key") && given.ping_key.is_none() {
         let message = "a ping key cannot be removed; regenerate the monitor's ping URL instead";
         return Err(ProtocolError::bad_argument(message));
     }
-    let Some(MonitorRow {
-        definition: kept,
-        state,
-    }) = kept
-    else {
+    let Some(kept) = kept else {
         // Without any of these, a new monitor is a daily job.
         let is_given = |name: &&str| command.values(name).is_ok_and(|it| !it.is_empty());
         let checks = ["every", "cron", "expect", "warn", "probe"];
@@ -60,15 +59,8 @@ pub(super) fn merge(command: &Command<'_>, kept: Option<&MonitorRow>) -> Result<
     };
     let mut old = kept.spec();
 
-    // A device's monitor that has only an interval so far looks like a job's, until that reports.
-    let is_known_job = kept.source.is_job() && (kept.is_kind_pinned || state.has_reported());
     if given.probe.is_some() {
         old.kind = None;
-    } else if is_known_job && has_conditions(&given) && !command.has("kind") {
-        return Err(ProtocolError::bad_argument(
-            "only pings count for this job, but with a condition, any program's message in its \
-             channel would count as a success; if you mean that, give the kind activity too",
-        ));
     }
     // Secrets and the trust in a certificate stay with their host.
     if let Some(probe) = kept.source.probe()
@@ -101,6 +93,25 @@ pub(super) fn merge(command: &Command<'_>, kept: Option<&MonitorRow>) -> Result<
         spec.kind = Some(MonitorKind::Activity);
     }
     Ok(spec)
+}
+
+/// Fails with `bad-argument` if the `given` options would turn the monitor of a job into that of a
+/// device without naming its kind.
+pub(super) fn check_stays_job(
+    old: &MonitorRow,
+    command: &Command<'_>,
+    given: &MonitorSpec,
+) -> Result<()> {
+    // A device's monitor that has only an interval so far looks like a job's, until that reports.
+    let is_job = old.definition.source.is_job()
+        && (old.definition.is_kind_pinned || old.state.has_reported());
+    if is_job && has_conditions(given) && given.probe.is_none() && !command.has("kind") {
+        return Err(ProtocolError::bad_argument(
+            "only pings count for this job, but with a condition, any program's message in its \
+             channel would count as a success; if you mean that, give the kind activity too",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns `true` if `spec` has a schedule, a probe or a condition.

@@ -52,6 +52,16 @@ impl PatternMonitors {
         PatternMonitors { monitors, private }
     }
 
+    /// Returns the monitors with `changed` in place of that of the same pattern.
+    pub(super) fn with(&self, changed: &MonitorDefinition) -> PatternMonitors {
+        let all = self.monitors.iter().map(|(_, monitor)| monitor);
+        let others = all.filter(|monitor| monitor.channel != changed.channel);
+        PatternMonitors::new(
+            others.chain([changed]).cloned().collect(),
+            self.private.clone(),
+        )
+    }
+
     pub(crate) fn patterns(&self) -> impl Iterator<Item = Pattern> {
         self.monitors.iter().map(|(pattern, _)| pattern.clone())
     }
