@@ -162,6 +162,22 @@ def monitor_keeps_its_new_condition(page):
     assert (stored()[0]["priority"], len(stored()[0]["conditions"])) == (5, 2), stored()
 
 
+def deleted_monitor_stays_deleted(page):
+    command("monitor", action="add", channel="nightly", every="1d")
+    for path in "?monitors", "?monitors=nightly":
+        visit(page, path)
+        if path == "?monitors":
+            page.locator(".monitor").filter(has_text="nightly").locator("summary").click()
+        click(page, "Edit")
+        choose(page, "Priority", "5")
+        command("monitor", action="delete", channel="nightly")
+        if path == "?monitors":
+            expect(page.get_by_text("1 monitor", exact=True)).to_be_visible()
+        click(page, "Save")
+        expect_outcome(page, "has been deleted since you opened the form")
+        assert command("monitor", action="add", channel="nightly", every="1d")["created"]
+
+
 def unmuting_restores_the_level(page):
     visit(page, "plans")
     level = page.locator("#conversation-level select")
@@ -213,6 +229,7 @@ with sync_playwright() as playwright:
         provider_keeps_its_new_server,
         deleted_rule_stays_deleted,
         monitor_keeps_its_new_condition,
+        deleted_monitor_stays_deleted,
         unmuting_restores_the_level,
         errors_need_no_knowledge_of_commands,
         canceled_message_is_not_scheduled_again,

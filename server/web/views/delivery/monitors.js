@@ -195,6 +195,8 @@ class MonitorRow {
   #silenceForm;
   /** @type {MonitorForm | null} */
   #form = null;
+  /** @type {Monitor | undefined} The monitor as it was when its form was opened, while that is open. */
+  edited;
   #showsRuns = false;
   #deviceLimit = ROWS_PER_PAGE;
   /** @type {Chart | undefined} */
@@ -468,9 +470,11 @@ class MonitorRow {
     const hasPingUrl = !probe && !pattern && device_count === undefined;
     const edit = () => {
       this.#form = new MonitorForm(this.#context, this.#redraw, monitor);
+      this.edited = monitor;
     };
     const close = () => {
       this.#form = null;
+      this.edited = undefined;
     };
     const showUrl = () =>
       this.#task.run(async () => {
@@ -500,7 +504,7 @@ class MonitorRow {
               : "The readings stay in the history.",
           answer: "Delete",
         },
-        () => actions.delivery.deleteMonitor(channel),
+        () => actions.delivery.deleteMonitor(channel).then(close),
       );
     return line(
       null,
@@ -551,7 +555,7 @@ function monitorPage(context, redraw) {
     reply ? actions.navigation.navigate(monitorUrl(reply.monitor.channel)) : history.back();
 
   /** @param {Monitor} [monitor] */
-  function renderContent(monitor) {
+  function renderContent(monitor = row.edited) {
     if (field === undefined)
       return monitor ? row.render(monitor) : line(null, soft(`${channel} has no monitor.`));
     const saved = monitor?.pattern ? undefined : monitor;
@@ -648,7 +652,10 @@ export function monitorsPage(context, redraw) {
   return () => {
     const { monitors } = state.delivery;
     const { items, isLoaded, isTruncated } = monitors;
-    const isEmpty = isLoaded && !items.length;
+    // A monitor that somebody deletes stays while its form is open, so that the form can say so.
+    const edited = [...rows.values()].flatMap((row) => (row.isOpen && row.edited) || []);
+    const deleted = edited.filter(({ channel }) => !items.some((it) => it.channel === channel));
+    const isEmpty = isLoaded && !items.length && !deleted.length;
     if (isEmpty && !wasEmpty && !form) open();
     wasEmpty = isEmpty;
     const trouble = ["down", "warning", "pending", "late"].flatMap((name) => {
@@ -672,7 +679,7 @@ export function monitorsPage(context, redraw) {
               { class: "opened" },
               section({ title: "New monitor", note: HINTS.monitor.purpose }, form.render(close)),
             ),
-          items.length > 0 && renderList(items),
+          items.length + deleted.length > 0 && renderList([...items, ...deleted]),
         ),
       ],
     };

@@ -18,6 +18,8 @@ const MAX_CELL_LENGTH = 500;
 const HIDDEN_COLUMNS = ["port", "duration_s", "secret_id", "spec"];
 /** The fields of a reply that repeat others, or that are displayed as sentences. */
 const HIDDEN_FIELDS = ["summary", "warnings", "warning", "unchanged", "created", "changes", "spec"];
+/** The fields of the reply to a change that its summary and its warnings cover. */
+const SUMMARIZED_FIELDS = ["problems", "follows", "unused", "targets", "dry_run", "applies_at"];
 /** The columns of lists whose records have too many fields for one table. */
 const COLUMNS_BY_LIST = new Map([
   ["commands", ["command", "name", "usage", "description"]],
@@ -58,7 +60,7 @@ const NESTED_LISTS = [
   "conditions",
   "devices",
 ];
-const INTERVAL_KEY = /^(every|grace|after|repeat|for)_s$/;
+const INTERVAL_KEY = /^(every|grace|after|repeat|ack_timeout|for)_s$/;
 const UUID = /^[\da-f]{8}-[\da-f-]{27}$/;
 const TIMESTAMP = /^\d{4}-\d\d-\d\dT[\d:.]+Z$/;
 
@@ -199,8 +201,7 @@ export function renderCommandOutput({ result, error }) {
       : [[key, value]],
   );
   for (const [key, value] of entries) {
-    // The reply to a change has its problems as warnings.
-    if (HIDDEN_FIELDS.includes(key) || (key === "problems" && summary)) continue;
+    if (HIDDEN_FIELDS.includes(key) || (summary && SUMMARIZED_FIELDS.includes(key))) continue;
     if (key === "remark") {
       tables.push(h("p", { class: "remark" }, formatValue(value)));
       continue;
