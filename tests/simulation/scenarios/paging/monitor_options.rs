@@ -118,7 +118,7 @@ fn new_limit_judges_a_device_with_the_account_of_a_person(world: &World) {
     world.advance(5 * SECOND);
 
     let reply = f.run(r#"monitor add freezer expect="< -10""#);
-    assert!(text(&reply["warning"]).contains("this resolves the alert of < -15"));
+    assert!(text(&reply["warning"]).contains("the alert of the former condition on the reading"));
     world.advance(5 * SECOND);
     assert_eq!(f.monitor_state("freezer"), "down");
     assert_eq!(f.unresolved(), ["freezer should-be-below--10"]);
@@ -170,7 +170,7 @@ fn new_limit_takes_over_a_fault_without_its_reading(world: &World) {
     assert_eq!(f.unresolved().len(), 3);
 
     let reply = f.run(r#"monitor add freezer expect="temp < -10" dry_run=on"#);
-    assert!(text(&reply["warning"]).contains("resolves the alert of temp < -15"));
+    assert!(text(&reply["warning"]).contains("the alert of the former condition on temp"));
     f.run(r#"monitor add freezer expect="temp < -10""#);
     let reply = f.run(r#"monitor add rooms.* expect="temp < -10""#);
     assert!(text(&reply["warning"]).contains("resolves 2 alerts"));

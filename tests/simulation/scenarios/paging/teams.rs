@@ -263,6 +263,10 @@ fn whoever_gives_a_shift_away_is_not_its_backup(world: &World) {
 
     let reply = f.run("rotation override ops cat for=30m");
     assert!(text(&reply["changes"][1]).starts_with("nobody is left to back up cat"));
+    assert_eq!(
+        reply["changes"][2],
+        "this takes over from bob during override 1"
+    );
 }
 
 fn daily_take_over_lists_what_is_unresolved(world: &World) {

@@ -49,6 +49,11 @@ pub(super) fn parse_seconds(
         return Ok(time.as_secs());
     }
     let [min, max] = [range.start(), range.end()].map(|it| format_seconds(it.as_secs()));
+    if duration::parse(text).is_ok_and(|time| time > *range.end()) {
+        return Err(ProtocolError::bad_argument(format!(
+            "{name} must be at most {max}"
+        )));
+    }
     let example = match range.start().as_secs() {
         ..=90 => "90s or 15m",
         _ => "12h or 1w",
@@ -88,7 +93,11 @@ pub(super) fn end(
     let Some(length) = command.text("for")? else {
         return Ok(None);
     };
-    let seconds = parse_seconds("for", &length, Duration::from_secs(1)..=MAX_ALERT_TIME)?;
+    let seconds = parse_seconds(
+        "the length",
+        &length,
+        Duration::from_secs(1)..=MAX_ALERT_TIME,
+    )?;
     Ok(Some(zone.add(start, &length, seconds)))
 }
 

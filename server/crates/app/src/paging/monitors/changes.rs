@@ -71,9 +71,10 @@ pub(super) fn side_effects(
     for rule in old.definition.rules() {
         let key = rule.key();
         if new.retires(key) {
-            let subject = rule
-                .condition()
-                .map_or(format!("the {key}"), |it| it.text.clone());
+            let subject = match rule.condition() {
+                Some(condition) => format!("the former condition on {}", condition.subject()),
+                None => format!("the {key}"),
+            };
             messages.push(format!("this resolves the alert of {subject}"));
         }
     }

@@ -12,6 +12,7 @@ use crate::paging::oncall::rotation::{Override, Rotation, RotationSchedule, Shif
 use crate::paging::oncall::validate_name;
 use crate::paging::time::{Hours, LocalTime, TimeSpec, Zone};
 use crate::paging::{arguments, lists};
+use hubbub_broker::AccountId;
 use hubbub_shared::Timestamp;
 use hubbub_shared::datetime::When;
 use hubbub_shared::duration::format_seconds;
@@ -25,6 +26,7 @@ use hubbub_shared::protocol::oncall::{RotationReply, RotationsReply};
 use hubbub_shared::protocol::reply::{Done, Reply};
 use hubbub_shared::protocol::spec::{OFF, RotationSpec, Seconds, Spec};
 use hubbub_shared::zone::ClientZone;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -412,6 +414,7 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
 
     // An override cannot change who was on call in the past.
     let start = start.max(now);
+    let displaced = describe_displaced(call, &rotation, &person, start..end);
     let Some(added) = rotation.add_override(person, start..end, keeps_hours, now) else {
         return Ok(Vec::new());
     };
@@ -430,8 +433,29 @@ fn add_override(draft: &mut Draft<'_>) -> SqlResult<Vec<String>> {
 
     let mut changes = vec![change];
     changes.extend(describe_missing_backup(&draft.table, &rotation, start..end));
+    changes.extend(displaced);
     draft.put_rotation(&rotation.name.clone(), Some(rotation), &changes[0])?;
     Ok(changes)
+}
+
+/// Names the overrides of others that one for `person` would take the place of during `period`.
+fn describe_displaced(
+    call: &OwnedCall,
+    rotation: &Rotation,
+    person: &AccountId,
+    period: Range<Timestamp>,
+) -> Vec<String> {
+    let mut displaced = BTreeMap::new();
+    for shift in rotation.shifts(period).take(MAX_LISTED_SHIFTS) {
+        if let (Some(id), Some(other)) = (shift.override_id, shift.person)
+            && other != person
+        {
+            displaced.insert(id, other.name.to_string());
+        }
+    }
+    call.visibility().redact_names(displaced.values_mut());
+    let describe = |(id, name)| format!("this takes over from {name} during override {id}");
+    displaced.into_iter().map(describe).collect()
 }
 
 /// Says so if a policy pages the backup of a rotation, and somebody has none during `period`.
