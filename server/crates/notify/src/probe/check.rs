@@ -1,8 +1,8 @@
 //! One check: its deadline, its connections and its outcome.
 
-use super::Probe;
 use super::error::CheckError;
 use super::socket::{self, DeadlineStream};
+use super::{BodyNeed, CheckPlan, LocalError, Probe};
 use crate::address::is_public;
 use crate::tls::server_name;
 use crate::transport::{TransportOptions, tls_config};
@@ -42,6 +42,10 @@ pub struct CheckOutcome {
     pub certificate: Option<Range<Timestamp>>,
     /// Up to 1 MiB of the response's body, if the caller wants it. It is never decompressed.
     pub body: String,
+    /// Whether a limit ended the reading of the body before the plan's need was met.
+    pub is_body_cut: bool,
+    /// The answers of a name server in their text form, sorted. Names have no trailing dot.
+    pub answers: Option<Vec<String>>,
 }
 
 /// The TLS settings that all checks share.
@@ -75,8 +79,8 @@ impl Sender {
     ///
     /// Blocks for up to [`CHECK_TIMEOUT`]. Only the system's resolver, which cannot be interrupted,
     /// may take longer.
-    pub fn check(&self, probe: &Probe, wants_body: bool) -> CheckOutcome {
-        self.check_within(probe, wants_body, CHECK_TIMEOUT)
+    pub fn check(&self, probe: &Probe, plan: &CheckPlan) -> Result<CheckOutcome, LocalError> {
+        Ok(self.check_within(probe, plan.body != BodyNeed::Nothing, probe.timeout()))
     }
 
     pub(crate) fn check_within(

@@ -4,6 +4,17 @@ use rustls::CertificateError;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+/// Why this system could not make a check. It says nothing about the target.
+#[derive(Debug, thiserror::Error)]
+pub enum LocalError {
+    /// The system refuses ICMP datagram sockets.
+    #[error("the hub's system does not allow ping (see net.ipv4.ping_group_range)")]
+    PingForbidden,
+    /// The process lacks a file descriptor, a thread, a port or memory.
+    #[error("the hub is out of resources: {0}")]
+    Exhausted(#[from] io::Error),
+}
+
 /// The cause of a failed check. Its message is the same for each check, and contains no secret.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CheckError {

@@ -6,17 +6,21 @@
 mod check;
 mod error;
 mod http;
+mod plan;
 mod socket;
 
 pub(crate) use check::ProbeTls;
 pub use check::{CHECK_TIMEOUT, CheckOutcome};
+pub use error::LocalError;
 pub use http::USER_AGENT;
+pub use plan::{BodyNeed, CheckPlan};
 
 use crate::Invalid;
 use crate::endpoint::PostUrl;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
+use std::time::Duration;
 use ureq::http::{HeaderName, HeaderValue};
 use url::{Host, Url};
 
@@ -156,6 +160,21 @@ impl Probe {
     /// Returns `true` if the scheme is `http` or `https`.
     pub fn is_http(&self) -> bool {
         self.address.starts_with("http")
+    }
+
+    /// Returns `true` if the scheme is `dns`.
+    pub fn is_dns(&self) -> bool {
+        self.address.starts_with("dns:")
+    }
+
+    /// Returns `true` if the scheme is `https` or `tls`.
+    pub fn may_have_certificate(&self) -> bool {
+        self.address.starts_with("https:") || self.address.starts_with("tls:")
+    }
+
+    /// Returns the time limit of a check, including all redirects.
+    pub fn timeout(&self) -> Duration {
+        CHECK_TIMEOUT
     }
 
     fn url(&self) -> Result<Url, url::ParseError> {

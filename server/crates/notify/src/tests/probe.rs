@@ -198,7 +198,7 @@ fn any_status_is_an_answer() {
     let server = HttpServer::start("502 Bad Gateway", "sorry");
     let address = server.url.replace("//", "//ann:pw@") + "/a?b#c";
     let probe = probe(&address, &["Host: shop.example"]);
-    let outcome = SENDER.check(&probe, true);
+    let outcome = SENDER.check_within(&probe, true, LONG_TIMEOUT);
     assert_eq!((outcome.error, outcome.status), (None, Some(502)));
     assert_eq!(outcome.body, "sorry");
 
@@ -208,7 +208,12 @@ fn any_status_is_an_answer() {
     assert_eq!(request.headers["authorization"], "Basic YW5uOnB3");
     assert_eq!(request.headers["user-agent"], USER_AGENT);
     assert!(!request.headers.contains_key("accept-encoding"));
-    assert!(SENDER.check(&probe, false).body.is_empty());
+    assert!(
+        SENDER
+            .check_within(&probe, false, LONG_TIMEOUT)
+            .body
+            .is_empty()
+    );
 }
 
 #[test]
@@ -346,7 +351,10 @@ fn headers_do_not_follow_a_redirect_to_another_origin() {
         &format!("http://ann:pw@{first}/a"),
         &["Key: k", "Host: a.example"],
     );
-    assert_eq!(SENDER.check(&probe, false).status, Some(200));
+    assert_eq!(
+        SENDER.check_within(&probe, false, LONG_TIMEOUT).status,
+        Some(200)
+    );
     assert_eq!(keys.try_iter().flatten().collect::<Vec<_>>(), ["k", "k"]);
     let headers = other.request().headers;
     assert!(!headers.contains_key("key") && !headers.contains_key("authorization"));
@@ -378,7 +386,7 @@ fn certificates_are_judged_and_dated() {
             assert_eq!(outcome.certificate, validity);
 
             let insecure = Probe::parse(&address, &[], true, None).expect("it has a certificate");
-            let outcome = SENDER.check(&insecure, false);
+            let outcome = SENDER.check_within(&insecure, false, LONG_TIMEOUT);
             assert_eq!(
                 (outcome.error, outcome.certificate),
                 (None, validity.clone())
@@ -398,7 +406,7 @@ fn an_untrusted_server_receives_no_request() {
     assert!(error_of(&address).starts_with("The certificate is not trusted"));
     assert_eq!(received.recv(), Ok(false));
 
-    sender().check(&probe(&address, &[]), false);
+    sender().check_within(&probe(&address, &[]), false, LONG_TIMEOUT);
     assert_eq!(received.recv(), Ok(true));
 }
 
@@ -407,7 +415,10 @@ fn the_host_header_names_the_certificate_and_no_session_is_resumed() {
     let host = https_server("shop.example", 2020..2200, "200 OK");
     let probe = probe(&format!("https://{host}"), &["host: shop.example:8443"]);
     for _ in 0..2 {
-        assert_eq!(SENDER.check(&probe, true).body, "Some(Full)");
+        assert_eq!(
+            SENDER.check_within(&probe, true, LONG_TIMEOUT).body,
+            "Some(Full)"
+        );
     }
 }
 
@@ -457,15 +468,15 @@ fn an_override_answers_except_in_a_drill() {
         ..SenderConfig::default()
     });
     let up = probe("https://shop.example", &[]);
-    let outcome = sender.check(&up, true);
+    let outcome = sender.check_within(&up, true, LONG_TIMEOUT);
     assert_eq!((outcome.status, outcome.body), (Some(200), "hello".into()));
-    let outcome = sender.check(&probe("https://shop.example/down", &[]), true);
+    let outcome = sender.check_within(&probe("https://shop.example/down", &[]), true, LONG_TIMEOUT);
     assert_eq!(outcome.error.as_deref(), Some("The connection is refused"));
 
     sender.settings.is_drill = true;
     assert!(
         sender
-            .check(&up, true)
+            .check_within(&up, true, LONG_TIMEOUT)
             .error
             .is_some_and(|it| it.contains("drill"))
     );

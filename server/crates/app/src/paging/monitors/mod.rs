@@ -5,6 +5,7 @@ pub(crate) mod activity;
 mod add;
 pub(crate) mod cache;
 mod changes;
+mod checks;
 pub(crate) mod commands;
 mod condition;
 mod cron;

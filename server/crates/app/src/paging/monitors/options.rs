@@ -1,10 +1,10 @@
 //! Converts between a monitor's spec and its definition.
 
+use super::checks;
 use super::condition::Condition;
 use super::cron::CronSchedule;
 use super::db::MonitorRow;
 use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
-use super::probes;
 use crate::context::Result;
 use crate::interop::translate::TOPICS;
 use crate::paging::arguments::seconds_within;
@@ -282,7 +282,7 @@ fn check_conditions(definition: &MonitorDefinition) -> Result<()> {
          other one with off"
             .to_owned()
     } else {
-        return probes::check_fields(definition);
+        return checks::check_fields(definition);
     };
     Err(ProtocolError::bad_argument(message))
 }
