@@ -360,6 +360,43 @@ class DebianPackage(PackageTests, RestoreTests, DocumentationTests, unittest.Tes
         run("nsenter", f"--net={self.namespace}", "ip", "address", "add", "192.0.2.77/32", "dev", "lo")
         wait_until("the service", lambda: self.exec("systemctl", "is-active", "hubbubd"))
 
+    def mount_network_sysctls(self, mode):
+        """Makes the sysctls of the machine's network namespace writable (`rw`), as outside a container, or read-only (`ro`)."""
+        self.exec("mount", "--bind", "/proc/sys/net", "/proc/sys/net")
+        self.exec("mount", "--options", f"remount,bind,{mode}", "/proc/sys/net")
+
+    def test_ping_is_allowed_without_changing_an_existing_range(self):
+        self.mount_network_sysctls("rw")
+        sysctl = "/proc/sys/net/ipv4/ping_group_range"
+
+        def ping_groups():
+            return self.exec("cat", sysctl).split()
+
+        self.assertEqual(ping_groups(), ["1", "0"])
+        self.start()
+        self.assertEqual(ping_groups(), 2 * self.exec("id", "--group", "hubbub").split())
+        self.hubbub("monitor", "add", "gateway", "--probe", f"ping://{self.network.gateway}")
+        wait_until("an echo reply", lambda: self.query("monitors")["monitors"][0]["state"] == "up")
+
+        for groups in ["0 2147483647", "0 0", "2000 3000"]:
+            self.exec("tee", sysctl, input=groups)
+            self.restart()
+            self.assertEqual(ping_groups(), groups.split())
+
+        self.exec("tee", sysctl, input="1 0")
+        drop_in = self.root / "etc/systemd/system/hubbubd.service.d/override.conf"
+        drop_in.parent.mkdir()
+        drop_in.write_text("[Service]\nExecStartPre=\n")
+        self.exec("systemctl", "daemon-reload")
+        self.restart()
+        self.assertEqual(ping_groups(), ["1", "0"])
+
+    def test_service_starts_if_it_cannot_allow_ping(self):
+        self.mount_network_sysctls("ro")
+        self.install()
+        with self.assertRaisesRegex(AssertionError, "ping_group_range"):
+            self.hubbub("monitor", "add", "gateway", "--probe", f"ping://{self.network.gateway}")
+
     def test_socket_activation(self):
         self.install()
         self.exec("sh", "-ec", documented("operations.md", "hubbubd.socket").replace("sudo ", ""))
