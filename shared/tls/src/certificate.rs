@@ -72,9 +72,12 @@ pub fn server_end_point(der: &CertificateDer<'_>) -> Option<Vec<u8>> {
 /// Returns a certificate's validity period as times since the Unix epoch, or `None` if it is
 /// malformed.
 pub fn validity(der: &CertificateDer<'_>) -> Option<Range<Duration>> {
-    let certificate = Certificate::from_der(der).ok()?;
+    Certificate::from_der(der).ok().as_ref().map(period)
+}
+
+fn period(certificate: &Certificate) -> Range<Duration> {
     let validity = certificate.tbs_certificate().validity();
-    Some(validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration())
+    validity.not_before.to_unix_duration()..validity.not_after.to_unix_duration()
 }
 
 /// A certificate, and the extensions that restrict its use.
@@ -99,6 +102,11 @@ impl X509 {
             alt_names: extension(&parsed)?,
             parsed,
         })
+    }
+
+    /// Returns the validity period as times since the Unix epoch.
+    pub(crate) fn validity(&self) -> Range<Duration> {
+        period(&self.parsed)
     }
 
     pub(crate) fn is_self_issued(&self) -> bool {

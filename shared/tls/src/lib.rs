@@ -17,6 +17,8 @@ use rustls::crypto::{self, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use std::io;
+use std::ops::Range;
+use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 /// How many of the CA certificates that a server sends are considered. Real chains have up to four.
@@ -52,6 +54,43 @@ impl ServerVerifier {
             trusted: trusted.iter().flat_map(X509::parse).collect(),
             algorithms: crypto::aws_lc_rs::default_provider().signature_verification_algorithms,
         }
+    }
+
+    /// Verifies a server's certificate for `host`, and returns the validity period of the first
+    /// certificate whose expiry breaks the chain, as times since the Unix epoch. A CA's certificate
+    /// does not count if another chain does without it, as with an old cross-signature.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ServerCertVerifier::verify_server_cert`].
+    pub fn verified_validity(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<Range<Duration>, Error> {
+        let leaf = X509::parse(certificate)?;
+        let sent = usable_intermediates(intermediates, now);
+        self.verify(&leaf, &sent, host, now)?;
+
+        // Usually all issuers outlive the server's certificate, and nothing more is verified.
+        let remaining = Duration::from_secs(now.as_secs())..leaf.validity().end;
+        let is_named = |issuer: &&X509| {
+            let mut chain = sent.iter().chain([&leaf]);
+            chain.any(|certificate| certificate.names_as_issuer(issuer))
+        };
+        let mut periods: Vec<_> = (sent.iter().chain(&self.trusted))
+            .filter(|issuer| remaining.contains(&issuer.validity().end))
+            .filter(is_named)
+            .map(X509::validity)
+            .collect();
+        periods.sort_by_key(|period| period.end);
+        let breaking = periods.into_iter().find(|period| {
+            let afterwards = UnixTime::since_unix_epoch(period.end + Duration::from_secs(1));
+            self.verify(&leaf, &sent, host, afterwards).is_err()
+        });
+        Ok(breaking.unwrap_or(leaf.validity()))
     }
 
     fn verify(
@@ -156,9 +195,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.verification != Verification::None {
-            let sent = intermediates.iter().flat_map(X509::parse);
-            let cas = sent.filter(|certificate| certificate.is_ca(now));
-            let sent: Vec<_> = cas.take(MAX_INTERMEDIATES).collect();
+            let sent = usable_intermediates(intermediates, now);
             self.verify(&X509::parse(certificate)?, &sent, host, now)?;
         }
         Ok(ServerCertVerified::assertion())
@@ -195,6 +232,13 @@ impl ServerCertVerifier for ServerVerifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
+}
+
+/// Returns the first few of the certificates that a server has `sent` that are CAs at `now`.
+fn usable_intermediates(sent: &[CertificateDer<'_>], now: UnixTime) -> Vec<X509> {
+    let parsed = sent.iter().flat_map(X509::parse);
+    let cas = parsed.filter(|certificate| certificate.is_ca(now));
+    cas.take(MAX_INTERMEDIATES).collect()
 }
 
 /// Loads the system's trusted certificates, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. Blocks.

@@ -1,9 +1,13 @@
-//! Attacks that no ordinary server can stage. The system tests compare the rest with psql and curl.
+//! The expiry of chains, and attacks that no ordinary server can stage.
+//! The system tests compare the rest with psql and curl.
 
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use rcgen::{CertificateParams, CertifiedKey, CustomExtension, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedKey, CustomExtension, DnType, IsCa, Issuer,
+    KeyPair, date_time_ymd,
+};
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
@@ -48,6 +52,47 @@ fn policy_extensions_may_be_critical() {
         let certificate = params.self_signed(&key).unwrap();
         let result = handshake(certificate.der(), &key, &TLS13, Verification::Curl);
         assert_eq!(result, expected, "2.5.29.{number}");
+    }
+}
+
+#[test]
+fn chain_expires_with_the_first_certificate_that_it_needs() {
+    let new_year = |year| Duration::from_secs(date_time_ymd(year, 1, 1).unix_timestamp() as u64);
+    let keys = [(); 4].map(|()| KeyPair::generate().unwrap());
+    let [old_root, root, middle, leaf] = [0, 1, 2, 3];
+    let params = |subject: usize, end| {
+        let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
+        let name = subject.to_string();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = date_time_ymd(end, 1, 1);
+        if subject != leaf {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        params
+    };
+    let issue = |&(subject, issuer, end): &(usize, usize, i32)| {
+        let issuer = Issuer::new(params(issuer, end), &keys[issuer]);
+        let certificate = params(subject, end).signed_by(&keys[subject], &issuer);
+        certificate.unwrap().der().clone()
+    };
+
+    // Each certificate is its subject, its issuer and the year of its expiry.
+    let roots = [(old_root, old_root, 2032), (root, root, 2090)];
+    let verifier = ServerVerifier::new(Verification::Curl, &roots.each_ref().map(issue));
+    let server = issue(&(leaf, middle, 2040));
+    let host = ServerName::try_from("localhost").unwrap();
+    let now = UnixTime::since_unix_epoch(new_year(2030));
+    for (sent, expected) in [
+        (&[(middle, root, 2050)][..], 2040),
+        (&[(middle, root, 2035)], 2035),
+        (&[(middle, old_root, 2050)], 2032),
+        (&[(middle, root, 2050), (root, old_root, 2025)], 2040),
+        (&[(middle, root, 2050), (root, old_root, 2031)], 2040),
+        (&[(middle, old_root, 2031), (middle, root, 2036)], 2036),
+    ] {
+        let chain = Vec::from_iter(sent.iter().map(issue));
+        let validity = verifier.verified_validity(&server, &chain, &host, now);
+        assert_eq!(validity.unwrap().end, new_year(expected), "{sent:?}");
     }
 }
 
