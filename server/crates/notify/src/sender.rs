@@ -3,7 +3,7 @@
 use crate::endpoint::PostUrl;
 use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostResponse, encode_form};
 use crate::jwt_cache::JwtCache;
-use crate::probe::ProbeTls;
+use crate::probe::{Budget, ProbeTls};
 use crate::quota::ConnectionLimit;
 use crate::smtp::Relay;
 use crate::transport::TransportOptions;
@@ -55,6 +55,7 @@ pub struct Sender {
     pub(crate) pushover_connections: ConnectionLimit,
     pub(crate) jwt_cache: JwtCache,
     pub(crate) probe_tls: OnceLock<ProbeTls>,
+    pub(crate) probe_budget: Budget,
 }
 
 /// Everything that a target needs to make one attempt.
@@ -97,6 +98,7 @@ impl Sender {
             pushover_connections: ConnectionLimit::new(MAX_PUSHOVER_CONNECTIONS),
             jwt_cache: JwtCache::default(),
             probe_tls: OnceLock::new(),
+            probe_budget: Budget::of_process(),
         }
     }
 

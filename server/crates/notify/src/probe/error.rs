@@ -1,5 +1,7 @@
 //! Why a check failed, in the words of its alert.
 
+use domain::base::iana::{Rcode, Rtype};
+use rustix::io::Errno;
 use rustls::CertificateError;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -10,20 +12,23 @@ pub enum LocalError {
     /// The system refuses ICMP datagram sockets.
     #[error("the hub's system does not allow ping (see net.ipv4.ping_group_range)")]
     PingForbidden,
-    /// The process lacks a file descriptor, a thread, a port or memory.
+    /// The process lacks a file descriptor, a thread or memory.
     #[error("the hub is out of resources: {0}")]
     Exhausted(#[from] io::Error),
+    /// Other checks hold all the memory that is set aside for large bodies.
+    #[error("the hub is reading too many large answers at once")]
+    NoMemory,
 }
 
 /// The cause of a failed check. Its message is the same for each check, and contains no secret.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CheckError {
+    #[error(transparent)]
+    Local(#[from] LocalError),
     #[error("Nothing is checked, because this is a drill")]
     Drill,
     #[error("The address is invalid")]
     InvalidAddress,
-    #[error("The hub's system does not allow ping (see net.ipv4.ping_group_range)")]
-    PingForbidden,
     #[error("The name {0} does not resolve")]
     Unresolved(String),
     #[error("The host is unreachable")]
@@ -41,6 +46,8 @@ pub(super) enum CheckError {
 
     #[error("The answer is not TLS")]
     NotTls,
+    #[error("The answer is not TLS; if the site has no certificate, use http://")]
+    NotHttps,
     #[error("The TLS handshake fails: {0}")]
     Tls(rustls::Error),
     #[error("The certificate has expired")]
@@ -68,12 +75,30 @@ pub(super) enum CheckError {
     Truncated,
     #[error("The response is not complete within {} seconds", .0.as_secs_f32())]
     SlowBody(Duration),
+    #[error("The response cannot be decompressed")]
+    Undecodable,
+    #[error("The server sends too much")]
+    Flood,
+
+    #[error("The answer is not valid DNS")]
+    NotDns,
+    #[error("The name {0} does not exist (NXDOMAIN)")]
+    NoSuchName(String),
+    #[error("The name {name} has no {kind} record")]
+    NoRecord { name: String, kind: Rtype },
+    #[error("The name server cannot resolve {0} (SERVFAIL)")]
+    ServerFailure(String),
+    #[error("The name server refuses to resolve {0} (REFUSED)")]
+    QueryRefused(String),
+    #[error("The name server answers with the error {0}")]
+    DnsError(Rcode),
 }
 
 impl CheckError {
-    /// Classifies an error of a socket or of TLS, in a check that may take `timeout`.
+    /// Classifies an error of a socket, of TLS or of HTTP, in a check that may take `timeout`.
     pub(super) fn from_io(error: io::Error, timeout: Duration) -> CheckError {
         match error.kind() {
+            _ if is_exhaustion(&error) => LocalError::Exhausted(error).into(),
             ErrorKind::ConnectionRefused => CheckError::Refused,
             ErrorKind::ConnectionReset | ErrorKind::ConnectionAborted | ErrorKind::BrokenPipe => {
                 CheckError::Reset
@@ -81,21 +106,22 @@ impl CheckError {
             ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable => CheckError::Unreachable,
             ErrorKind::UnexpectedEof => CheckError::Closed,
             ErrorKind::TimedOut => CheckError::Timeout(timeout),
-            _ => match error.downcast::<rustls::Error>() {
-                Ok(error) => error.into(),
-                Err(error) => CheckError::Io(error),
-            },
+            ErrorKind::QuotaExceeded => CheckError::Flood,
+            _ => (error.downcast::<rustls::Error>().map(CheckError::from))
+                .or_else(|error| error.downcast::<hyper::Error>().map(CheckError::from))
+                .unwrap_or_else(CheckError::Io),
         }
     }
+}
 
-    /// Classifies an error of a request, in a check that may take `timeout`.
-    pub(super) fn from_http(error: ureq::Error, timeout: Duration) -> CheckError {
-        match error {
-            ureq::Error::Io(error) => CheckError::from_io(error, timeout),
-            ureq::Error::Timeout(_) => CheckError::Timeout(timeout),
-            ureq::Error::LargeResponseHeader(..) => CheckError::LargeHeaders,
-            // The messages of the others can quote the URL or the response.
-            _ => CheckError::NotHttp,
+impl From<hyper::Error> for CheckError {
+    fn from(error: hyper::Error) -> CheckError {
+        if error.is_parse_too_large() {
+            CheckError::LargeHeaders
+        } else if error.is_parse() {
+            CheckError::NotHttp
+        } else {
+            CheckError::Closed
         }
     }
 }
@@ -116,4 +142,11 @@ impl From<rustls::Error> for CheckError {
             error => CheckError::Tls(error),
         }
     }
+}
+
+/// Returns `true` if `error` says that this system lacks a descriptor or memory.
+pub(super) fn is_exhaustion(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    error.kind() == ErrorKind::OutOfMemory
+        || matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS))
 }

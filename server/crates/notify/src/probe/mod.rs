@@ -1,14 +1,24 @@
-//! Checks whether a web site, a port or a host answers.
+//! Checks whether a web site, a port, a host or a name server answers.
 //!
 //! [`Sender::check`](crate::Sender::check) makes one check of a [`Probe`]. Scheduling, and judging
 //! the status and the body, are the caller's responsibility.
 
+mod body;
+mod budget;
 mod check;
+mod client;
+mod compression;
+mod cookies;
+mod dns;
 mod error;
 mod http;
 mod plan;
 mod socket;
+mod text;
 
+pub use body::MAX_BODY_BYTES;
+pub(crate) use budget::Budget;
+pub use budget::{CheckPermit, Prognosis};
 pub(crate) use check::ProbeTls;
 pub use check::{CHECK_TIMEOUT, CheckOutcome};
 pub use error::LocalError;
@@ -17,11 +27,11 @@ pub use plan::{BodyNeed, CheckPlan};
 
 use crate::Invalid;
 use crate::endpoint::PostUrl;
+use hyper::header::{HeaderName, HeaderValue};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
-use ureq::http::{HeaderName, HeaderValue};
 use url::{Host, Url};
 
 const MAX_ADDRESS_BYTES: usize = 2048;
@@ -41,6 +51,9 @@ pub struct Probe {
     headers: Vec<ProbeHeader>,
     #[serde(default)]
     insecure: bool,
+    /// The time limit of a check in seconds, unless it is [`CHECK_TIMEOUT`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeout_s: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +63,7 @@ struct ProbeHeader {
 }
 
 impl Probe {
-    /// Parses an `http`, `https`, `tcp`, `tls` or `ping` URL. Performs no I/O.
+    /// Parses an `http`, `https`, `tcp`, `tls`, `ping` or `dns` URL. Performs no I/O.
     ///
     /// Each of `headers` is `Name: value`, or a bare `Name`, which keeps its value in `previous`.
     /// The URL's user information becomes an `Authorization` header. With `insecure`, any
@@ -71,6 +84,7 @@ impl Probe {
             address: url.to_string(),
             headers: Vec::new(),
             insecure,
+            timeout_s: None,
         };
         if !headers.is_empty() && !probe.is_http() {
             return Err(Invalid::new(
@@ -78,7 +92,7 @@ impl Probe {
             ));
         }
         // An `http` address can redirect to `https`.
-        if insecure && matches!(url.scheme(), "tcp" | "ping") {
+        if insecure && matches!(url.scheme(), "tcp" | "ping" | "dns") {
             return Err(Invalid::new(
                 "`insecure` needs an address with a certificate, such as https://nas.local",
             ));
@@ -97,6 +111,12 @@ impl Probe {
             probe.add_header("Authorization", &value)?;
         }
         Ok(probe)
+    }
+
+    /// Sets the time limit of a check, in seconds. `None` stands for [`CHECK_TIMEOUT`].
+    pub fn with_timeout(mut self, seconds: Option<u64>) -> Probe {
+        self.timeout_s = seconds.filter(|seconds| *seconds != CHECK_TIMEOUT.as_secs());
+        self
     }
 
     /// Checks that this system can run the probe.
@@ -121,8 +141,11 @@ impl Probe {
         self.address.clone()
     }
 
-    /// Returns the address without credentials and query.
+    /// Returns the address without credentials and query. That of `dns` is no secret, and stays.
     pub fn public_address(&self) -> String {
+        if self.is_dns() {
+            return self.address();
+        }
         let end = self.address.find('?').unwrap_or(self.address.len());
         self.address[..end].to_owned()
     }
@@ -174,7 +197,7 @@ impl Probe {
 
     /// Returns the time limit of a check, including all redirects.
     pub fn timeout(&self) -> Duration {
-        CHECK_TIMEOUT
+        self.timeout_s.map_or(CHECK_TIMEOUT, Duration::from_secs)
     }
 
     fn url(&self) -> Result<Url, url::ParseError> {
@@ -236,6 +259,11 @@ fn find_header<'a>(headers: &'a [ProbeHeader], name: &str) -> Option<&'a str> {
 
 /// Returns the normalized URL, and the `Authorization` value for its user information.
 fn parse_address(text: &str) -> Result<(Url, Option<String>), Invalid> {
+    if let Some((scheme, _)) = text.split_once(':')
+        && scheme.eq_ignore_ascii_case("dns")
+    {
+        return Ok((dns::normalize(text)?, None));
+    }
     let Some((_, rest)) = text.split_once("://") else {
         return Err(invalid_address("has no scheme"));
     };
@@ -300,6 +328,6 @@ fn has_split_password(address: &str) -> bool {
 fn invalid_address(problem: &str) -> Invalid {
     Invalid(format!(
         "the address {problem}; use one such as https://shop.example.org, tcp://db.local:5432, \
-         tls://mail.example.org:993 or ping://192.168.1.1"
+         tls://mail.example.org:993, ping://192.168.1.1 or dns:example.org"
     ))
 }

@@ -1,24 +1,29 @@
 //! Reaches a host that may have several addresses, before a deadline.
 
+use super::body::MAX_BODY_BYTES;
+use super::budget::Pool;
+use super::error::is_exhaustion;
 use crate::address::is_public;
 use hubbub_shared::clock;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
-/// The most connection attempts or echo requests for one host.
+/// The most connection attempts, echo requests or queries for one host.
 const MAX_ATTEMPTS: usize = 10;
 /// The Connection Attempt Delay of RFC 8305, section 5.
 const CONNECT_DELAY: Duration = Duration::from_millis(250);
-/// The time between echo requests, as with ping(8).
-const ECHO_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between echo requests or queries, as with ping(8).
+const DATAGRAM_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an attempt may take if the next one needs its descriptor.
+const UNSHARED_DELAY: Duration = Duration::from_secs(2);
 
 /// How much a connection may receive. Without a limit, endless framing such as interim responses or
 /// trailers would keep a core busy until the deadline.
-const MAX_RECEIVED_BYTES: usize = 8 << 20;
+const MAX_RECEIVED_BYTES: usize = 2 * MAX_BODY_BYTES;
 
 /// A TCP connection whose reads and writes fail with [`ErrorKind::TimedOut`] after a deadline.
 pub(super) struct DeadlineStream {
@@ -28,24 +33,6 @@ pub(super) struct DeadlineStream {
 }
 
 impl DeadlineStream {
-    /// Connects to the first of `addresses` that answers.
-    pub(super) fn connect(addresses: &[SocketAddr], deadline: Instant) -> io::Result<Self> {
-        let attempts = interleave_families(addresses).into_iter();
-        let socket = race(
-            attempts,
-            start_connect,
-            PollFlags::OUT,
-            CONNECT_DELAY,
-            deadline,
-        )?;
-        socket.set_nonblocking(false)?;
-        Ok(DeadlineStream {
-            stream: socket.into(),
-            deadline,
-            received_bytes: 0,
-        })
-    }
-
     /// Returns `true` if the peer is known to have an address that is not public.
     pub(super) fn is_private(&self) -> bool {
         let peer = self.stream.peer_addr();
@@ -56,7 +43,7 @@ impl DeadlineStream {
 impl Read for DeadlineStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.received_bytes > MAX_RECEIVED_BYTES {
-            return Err(io::Error::other("the server sends too much"));
+            return Err(ErrorKind::QuotaExceeded.into());
         }
         loop {
             self.stream
@@ -86,10 +73,102 @@ impl Write for DeadlineStream {
     }
 }
 
-/// Sends ICMP echo requests to `addresses` in turn, until any of them is answered.
-pub(super) fn ping(addresses: &[SocketAddr], deadline: Instant) -> io::Result<()> {
-    let attempts = interleave_families(addresses).into_iter().cycle();
-    race(attempts, send_echo, PollFlags::IN, ECHO_INTERVAL, deadline).map(drop)
+/// Makes the attempts of one check to reach a host.
+#[derive(Clone, Copy)]
+pub(super) struct Dialer<'a> {
+    pub(super) deadline: Instant,
+    /// The descriptors for attempts that overlap.
+    pub(super) spare_sockets: &'a Pool,
+}
+
+impl Dialer<'_> {
+    /// Connects to the first of `addresses` that answers.
+    pub(super) fn connect(self, addresses: &[SocketAddr]) -> io::Result<DeadlineStream> {
+        let attempts = interleave_families(addresses).into_iter();
+        let socket = self.race(attempts, start_connect, PollFlags::OUT, CONNECT_DELAY)?;
+        socket.set_nonblocking(false)?;
+        Ok(DeadlineStream {
+            stream: socket.into(),
+            deadline: self.deadline,
+            received_bytes: 0,
+        })
+    }
+
+    /// Sends ICMP echo requests to `addresses` in turn, until any of them is answered.
+    pub(super) fn ping(self, addresses: &[SocketAddr]) -> io::Result<()> {
+        let attempts = interleave_families(addresses).into_iter().cycle();
+        self.race(attempts, send_echo, PollFlags::IN, DATAGRAM_INTERVAL)
+            .map(drop)
+    }
+
+    /// Sends `datagram` to `addresses` in turn. Returns the first nonblocking socket with an answer.
+    pub(super) fn ask(self, addresses: &[SocketAddr], datagram: &[u8]) -> io::Result<UdpSocket> {
+        let send = |address| {
+            let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+            socket.set_nonblocking(true)?;
+            socket.connect(&address.into())?;
+            socket.send(datagram)?;
+            Ok(socket)
+        };
+        let attempts = addresses.iter().copied().cycle();
+        self.race(attempts, send, PollFlags::IN, DATAGRAM_INTERVAL)
+            .map(UdpSocket::from)
+    }
+
+    /// Starts an attempt for each address, when the previous one has failed or `delay` has passed.
+    /// Returns the first socket that is `ready` without an error (Happy Eyeballs, RFC 8305).
+    fn race(
+        self,
+        addresses: impl Iterator<Item = SocketAddr>,
+        start: impl Fn(SocketAddr) -> io::Result<Socket>,
+        ready: PollFlags,
+        delay: Duration,
+    ) -> io::Result<Socket> {
+        let mut addresses = addresses.take(MAX_ATTEMPTS).peekable();
+        let mut spare = self.spare_sockets.share();
+        let mut pending = Vec::new();
+        let mut failure = io::Error::from(ErrorKind::HostUnreachable);
+        loop {
+            let time_left = time_left(self.deadline)?;
+            match addresses.next().map(&start) {
+                Some(Ok(socket)) => pending.push(socket),
+                Some(Err(error)) if is_exhaustion(&error) => return Err(error),
+                Some(Err(error)) => {
+                    keep_telling_error(&mut failure, error);
+                    continue;
+                }
+                None if pending.is_empty() => return Err(failure),
+                None => {}
+            }
+
+            // Without a descriptor for the next attempt, the oldest one has to give way.
+            let has_next = addresses.peek().is_some();
+            let must_give_way = has_next && !spare.grow_to(pending.len());
+            let timeout = match (has_next, must_give_way) {
+                (false, _) => time_left,
+                (true, false) => time_left.min(delay),
+                (true, true) => time_left.min(UNSHARED_DELAY),
+            };
+            if let Some(index) = wait_for_any(&pending, ready, timeout)? {
+                let socket = pending.remove(index);
+                match socket.take_error()? {
+                    Some(error) => keep_telling_error(&mut failure, error),
+                    None => return Ok(socket),
+                }
+            } else if must_give_way {
+                pending.remove(0);
+            }
+        }
+    }
+}
+
+/// Fails if the process cannot open another descriptor. Libraries that cannot report this instead
+/// find no addresses, or no certificates.
+pub(super) fn require_descriptor() -> io::Result<()> {
+    match Socket::new(Domain::IPV4, Type::DGRAM, None) {
+        Err(error) if is_exhaustion(&error) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Returns `true` if the system refuses ICMP datagram sockets. On Linux, one setting governs both
@@ -100,42 +179,6 @@ pub(super) fn is_ping_forbidden() -> bool {
         error.kind() == ErrorKind::PermissionDenied
             || Errno::from_io_error(&error) == Some(Errno::PROTONOSUPPORT)
     })
-}
-
-/// Starts an attempt for each address, when the previous one has failed or `delay` has passed.
-/// Returns the first socket that is `ready` without an error (Happy Eyeballs, RFC 8305).
-fn race(
-    addresses: impl Iterator<Item = SocketAddr>,
-    start: fn(SocketAddr) -> io::Result<Socket>,
-    ready: PollFlags,
-    delay: Duration,
-    deadline: Instant,
-) -> io::Result<Socket> {
-    let mut addresses = addresses.take(MAX_ATTEMPTS).peekable();
-    let mut pending = Vec::new();
-    let mut failure = io::Error::from(ErrorKind::HostUnreachable);
-    loop {
-        let mut timeout = time_left(deadline)?;
-        match addresses.next().map(start) {
-            Some(Ok(socket)) => pending.push(socket),
-            Some(Err(error)) => {
-                keep_telling_error(&mut failure, error);
-                continue;
-            }
-            None if pending.is_empty() => return Err(failure),
-            None => {}
-        }
-        if addresses.peek().is_some() {
-            timeout = timeout.min(delay);
-        }
-        if let Some(index) = wait_for_any(&pending, ready, timeout)? {
-            let socket = pending.swap_remove(index);
-            match socket.take_error()? {
-                Some(error) => keep_telling_error(&mut failure, error),
-                None => return Ok(socket),
-            }
-        }
-    }
 }
 
 /// Replaces `kept`, unless `error` only says that there is no route, as for an IPv6 address on a
@@ -217,15 +260,20 @@ fn should_retry(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::{TcpListener, UdpSocket};
+    use std::net::TcpListener;
+    use std::sync::LazyLock;
     use std::thread;
 
     fn address(text: &str) -> SocketAddr {
         text.parse().expect(text)
     }
 
-    fn deadline() -> Instant {
-        clock::now() + Duration::from_secs(60)
+    fn dialer() -> Dialer<'static> {
+        static SPARE_SOCKETS: LazyLock<Pool> = LazyLock::new(|| Pool::new(100));
+        Dialer {
+            deadline: clock::now() + Duration::from_secs(60),
+            spare_sockets: &SPARE_SOCKETS,
+        }
     }
 
     /// Returns a listener that drops connection requests, and the connections that fill its queue.
@@ -252,11 +300,18 @@ mod tests {
             address("127.0.0.1:1"),
             live.local_addr()?,
         ];
-        let connected = DeadlineStream::connect(&addresses, deadline())?;
-        assert_eq!(connected.stream.peer_addr()?, live.local_addr()?);
+        for spare_sockets in [&Pool::new(3), &Pool::new(0)] {
+            let dialer = Dialer {
+                spare_sockets,
+                ..dialer()
+            };
+            let connected = dialer.connect(&addresses)?;
+            assert_eq!(connected.stream.peer_addr()?, live.local_addr()?);
+        }
 
-        let soon = clock::now() + Duration::from_millis(50);
-        let error = DeadlineStream::connect(&addresses[1..2], soon).err();
+        let mut hurried = dialer();
+        hurried.deadline = clock::now() + Duration::from_millis(50);
+        let error = hurried.connect(&addresses[1..2]).err();
         assert_eq!(error.map(|it| it.kind()), Some(ErrorKind::TimedOut));
         Ok(())
     }
@@ -265,7 +320,7 @@ mod tests {
     fn a_missing_route_does_not_hide_a_refusal() {
         // TCP has no route to a multicast address.
         let addresses = [address("127.0.0.1:1"), address("224.0.0.1:1")];
-        let error = DeadlineStream::connect(&addresses, deadline()).err();
+        let error = dialer().connect(&addresses).err();
         assert_eq!(
             error.map(|it| it.kind()),
             Some(ErrorKind::ConnectionRefused)
@@ -274,21 +329,14 @@ mod tests {
 
     #[test]
     fn a_lost_datagram_is_sent_again() -> io::Result<()> {
-        fn send(address: SocketAddr) -> io::Result<Socket> {
-            let socket = UdpSocket::bind("127.0.0.1:0")?;
-            socket.send_to(b"?", address)?;
-            Ok(socket.into())
-        }
-
         let server = UdpSocket::bind("127.0.0.1:0")?;
-        let attempts = std::iter::repeat(server.local_addr()?);
+        let address = server.local_addr()?;
         thread::spawn(move || {
             server.recv_from(&mut [0])?;
             let (_, client) = server.recv_from(&mut [0])?;
             server.send_to(b"!", client)
         });
-        let delay = Duration::from_millis(10);
-        race(attempts, send, PollFlags::IN, delay, deadline()).map(drop)
+        dialer().ask(&[address], b"?").map(drop)
     }
 
     #[test]

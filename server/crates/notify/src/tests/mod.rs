@@ -3,6 +3,8 @@
 mod http;
 mod mail;
 mod probe;
+mod probe_dns;
+mod probe_pages;
 mod server;
 mod snapshot;
 mod targets;

@@ -2,12 +2,14 @@
 
 use super::server::{self, HttpServer, drip, listen, read_request, response};
 use super::{LONG_TIMEOUT, SHORT_TIMEOUT, sender};
-use crate::probe::{CheckOutcome, Probe, USER_AGENT};
+use crate::probe::BodyNeed::{self, Nothing, Whole};
+use crate::probe::{CheckOutcome, CheckPlan, LocalError, MAX_BODY_BYTES, Probe, USER_AGENT};
 use crate::transport::TransportOptions;
 use crate::{Sender, SenderConfig};
 use hubbub_shared::Timestamp;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::server::Acceptor;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use socket2::SockRef;
 use std::io::{self, ErrorKind, Read, Write};
@@ -26,7 +28,7 @@ static CA: LazyLock<CertifiedIssuer<'static, KeyPair>> = LazyLock::new(|| {
 });
 
 /// A sender that trusts only [`CA`] and the system's roots.
-static SENDER: LazyLock<Sender> = LazyLock::new(|| {
+pub(super) static SENDER: LazyLock<Sender> = LazyLock::new(|| {
     let options = TransportOptions {
         timeout: LONG_TIMEOUT,
         extra_roots: vec![CA.der().clone()],
@@ -35,34 +37,55 @@ static SENDER: LazyLock<Sender> = LazyLock::new(|| {
     Sender::with_options(SenderConfig::default(), options)
 });
 
-fn parse(address: &str, headers: &[&str], previous: Option<&Probe>) -> Result<Probe, String> {
+pub(super) fn parse(
+    address: &str,
+    headers: &[&str],
+    previous: Option<&Probe>,
+) -> Result<Probe, String> {
     let headers: Vec<_> = headers.iter().map(|it| it.to_string()).collect();
     Probe::parse(address, &headers, false, previous).map_err(|error| error.0)
 }
 
-fn probe(address: &str, headers: &[&str]) -> Probe {
+pub(super) fn probe(address: &str, headers: &[&str]) -> Probe {
     parse(address, headers, None).expect(address)
 }
 
-fn check(address: &str) -> CheckOutcome {
-    SENDER.check_within(&probe(address, &[]), true, LONG_TIMEOUT)
+pub(super) fn plan(body: BodyNeed) -> CheckPlan {
+    CheckPlan {
+        body,
+        ..CheckPlan::default()
+    }
 }
 
-fn error_of(address: &str) -> String {
+pub(super) fn run(sender: &Sender, probe: &Probe, body: BodyNeed) -> CheckOutcome {
+    let outcome = sender.check_within(probe, &plan(body), LONG_TIMEOUT);
+    outcome.expect("the system can make the check")
+}
+
+pub(super) fn run_briefly(probe: &Probe, timeout: Duration) -> CheckOutcome {
+    let outcome = SENDER.check_within(probe, &plan(Whole), timeout);
+    outcome.expect("the system can make the check")
+}
+
+pub(super) fn check(address: &str) -> CheckOutcome {
+    run(&SENDER, &probe(address, &[]), Whole)
+}
+
+pub(super) fn error_of(address: &str) -> String {
     check(address).error.unwrap_or_default()
 }
 
 /// Starts a server that answers a request with `bytes`, and closes the connection.
-fn answering(bytes: impl Into<String>) -> String {
+pub(super) fn answering(bytes: impl Into<Vec<u8>>) -> String {
     let bytes = bytes.into();
     listen(move |mut stream| {
         let _ = stream.read(&mut [0; 4096])?;
-        stream.write_all(bytes.as_bytes())
+        stream.write_all(&bytes)
     })
 }
 
 /// Starts a server that answers with `start`, and then repeats `rest` as fast as it can.
-fn flooding(start: &'static str, rest: &str) -> String {
+pub(super) fn flooding(start: &'static str, rest: &str) -> String {
     let rest = rest.repeat(100);
     listen(move |mut stream| {
         read_request(&mut stream)?;
@@ -82,20 +105,22 @@ fn https_server(name: &str, years: Range<i32>, head: &str) -> String {
     let certificate = params.signed_by(&key, &CA).expect("the CA can sign");
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], key.into())
         .expect("the key matches the certificate");
 
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let config = Arc::new(config);
     let head = head.to_owned();
     listen(move |stream| {
         let connection = ServerConnection::new(config.clone()).map_err(io::Error::other)?;
         let mut stream = StreamOwned::new(connection, stream);
         read_request(&mut stream)?;
-        let body = format!("{:?}", stream.conn.handshake_kind());
+        let protocol = stream.conn.alpn_protocol().map(String::from_utf8_lossy);
+        let body = format!("{:?}", (stream.conn.handshake_kind(), protocol));
         stream.write_all(response(&head, &body).as_bytes())
     })
 }
@@ -198,7 +223,7 @@ fn any_status_is_an_answer() {
     let server = HttpServer::start("502 Bad Gateway", "sorry");
     let address = server.url.replace("//", "//ann:pw@") + "/a?b#c";
     let probe = probe(&address, &["Host: shop.example"]);
-    let outcome = SENDER.check_within(&probe, true, LONG_TIMEOUT);
+    let outcome = run(&SENDER, &probe, Whole);
     assert_eq!((outcome.error, outcome.status), (None, Some(502)));
     assert_eq!(outcome.body, "sorry");
 
@@ -207,13 +232,8 @@ fn any_status_is_an_answer() {
     assert_eq!(request.headers["host"], "shop.example");
     assert_eq!(request.headers["authorization"], "Basic YW5uOnB3");
     assert_eq!(request.headers["user-agent"], USER_AGENT);
-    assert!(!request.headers.contains_key("accept-encoding"));
-    assert!(
-        SENDER
-            .check_within(&probe, false, LONG_TIMEOUT)
-            .body
-            .is_empty()
-    );
+    assert_eq!(request.headers["accept-encoding"], "gzip");
+    assert!(run(&SENDER, &probe, Nothing).body.is_empty());
 }
 
 #[test]
@@ -257,7 +277,12 @@ fn failures_are_named() {
             "The connection is closed without an answer",
         ),
         ("http", &ssh, "The answer is not valid HTTP"),
-        ("https", &ssh, "The answer is not TLS"),
+        ("tls", &ssh, "The answer is not TLS"),
+        (
+            "https",
+            &ssh,
+            "The answer is not TLS; if the site has no certificate, use http://",
+        ),
         ("http", &short, "The response is cut off"),
         ("http", &chunks, "The response is cut off"),
         (
@@ -274,7 +299,7 @@ fn failures_are_named() {
         (
             "http",
             &cycle,
-            "The redirects form a loop, or there are more than 10",
+            "The redirects form a loop, or there are more than 20",
         ),
     ] {
         assert_eq!(error_of(&format!("{scheme}://{host}")), expected);
@@ -301,7 +326,7 @@ fn one_deadline_ends_a_slow_server() {
     ] {
         let host = listen(move |stream| drip(stream, start));
         let probe = probe(&format!("{scheme}://{host}"), &[]);
-        let outcome = SENDER.check_within(&probe, false, SHORT_TIMEOUT);
+        let outcome = run_briefly(&probe, SHORT_TIMEOUT);
         assert_eq!(outcome.error.as_deref(), Some(expected), "{start}");
         assert!(outcome.duration >= SHORT_TIMEOUT);
     }
@@ -313,23 +338,28 @@ fn large_pages_and_streams_are_up() {
         "http://{}",
         flooding("HTTP/1.1 200 OK\r\n\r\n", "data")
     ));
-    assert_eq!((outcome.error, outcome.body.len()), (None, 1 << 20));
+    assert_eq!((outcome.error, outcome.body.len()), (None, MAX_BODY_BYTES));
+    assert!(outcome.is_body_cut);
 
     let head = "HTTP/1.1 200 OK\r\ncontent-type: multipart/x-mixed-replace; boundary=b\r\n\r\n";
     let camera = listen(move |stream| drip(stream, head));
     let camera = probe(&format!("http://{camera}"), &[]);
-    let outcome = SENDER.check_within(&camera, false, LONG_TIMEOUT);
+    let outcome = run(&SENDER, &camera, Nothing);
     assert!(outcome.error.is_none() && outcome.duration < LONG_TIMEOUT);
-    let outcome = SENDER.check_within(&camera, true, 3 * SHORT_TIMEOUT);
+    let outcome = run_briefly(&camera, 3 * SHORT_TIMEOUT);
     assert!(outcome.error.is_none() && outcome.body.starts_with('x'));
 }
 
 #[test]
 fn endless_framing_ends_before_the_deadline() {
     let start = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n0\r\n";
-    let trailer = format!("a: {}\r\n", "x".repeat(4000));
-    let error = error_of(&format!("http://{}", flooding(start, &trailer)));
-    assert_eq!(error, "The connection fails: the server sends too much");
+    let line = format!("a: {}\r\n", "x".repeat(4000));
+    let error = error_of(&format!("http://{}", flooding(start, &line)));
+    assert_eq!(error, "The response is cut off");
+
+    let hints = format!("HTTP/1.1 103 Early Hints\r\n{line}\r\n");
+    let error = error_of(&format!("http://{}", flooding("", &hints)));
+    assert_eq!(error, "The server sends too much");
 }
 
 #[test]
@@ -351,10 +381,7 @@ fn headers_do_not_follow_a_redirect_to_another_origin() {
         &format!("http://ann:pw@{first}/a"),
         &["Key: k", "Host: a.example"],
     );
-    assert_eq!(
-        SENDER.check_within(&probe, false, LONG_TIMEOUT).status,
-        Some(200)
-    );
+    assert_eq!(run(&SENDER, &probe, Nothing).status, Some(200));
     assert_eq!(keys.try_iter().flatten().collect::<Vec<_>>(), ["k", "k"]);
     let headers = other.request().headers;
     assert!(!headers.contains_key("key") && !headers.contains_key("authorization"));
@@ -386,7 +413,7 @@ fn certificates_are_judged_and_dated() {
             assert_eq!(outcome.certificate, validity);
 
             let insecure = Probe::parse(&address, &[], true, None).expect("it has a certificate");
-            let outcome = SENDER.check_within(&insecure, false, LONG_TIMEOUT);
+            let outcome = run(&SENDER, &insecure, Nothing);
             assert_eq!(
                 (outcome.error, outcome.certificate),
                 (None, validity.clone())
@@ -406,20 +433,37 @@ fn an_untrusted_server_receives_no_request() {
     assert!(error_of(&address).starts_with("The certificate is not trusted"));
     assert_eq!(received.recv(), Ok(false));
 
-    sender().check_within(&probe(&address, &[]), false, LONG_TIMEOUT);
+    run(&sender(), &probe(&address, &[]), Nothing);
     assert_eq!(received.recv(), Ok(true));
 }
 
 #[test]
-fn the_host_header_names_the_certificate_and_no_session_is_resumed() {
+fn a_handshake_is_full_and_names_the_host_header_and_the_protocol() {
     let host = https_server("shop.example", 2020..2200, "200 OK");
     let probe = probe(&format!("https://{host}"), &["host: shop.example:8443"]);
     for _ in 0..2 {
         assert_eq!(
-            SENDER.check_within(&probe, true, LONG_TIMEOUT).body,
-            "Some(Full)"
+            run(&SENDER, &probe, Whole).body,
+            r#"(Some(Full), Some("http/1.1"))"#
         );
     }
+}
+
+#[test]
+fn a_tls_probe_names_no_protocol() {
+    let (record, offers) = mpsc::channel();
+    let host = listen(move |mut stream| {
+        let mut acceptor = Acceptor::default();
+        loop {
+            acceptor.read_tls(&mut stream)?;
+            if let Ok(Some(accepted)) = acceptor.accept() {
+                let _ = record.send(accepted.client_hello().alpn().is_some());
+                return Ok(());
+            }
+        }
+    });
+    check(&format!("tls://{host}"));
+    assert_eq!(offers.recv(), Ok(false));
 }
 
 #[test]
@@ -441,7 +485,8 @@ fn ping_works_or_says_how_to_allow_it() {
         Ok(()) => assert_eq!(check(address).error, None),
         Err(error) => {
             assert!(error.0.contains("net.ipv4.ping_group_range"));
-            assert!(error_of(address).contains("does not allow ping"));
+            let result = SENDER.check(&probe(address, &[]), &plan(Nothing));
+            assert!(matches!(result, Err(LocalError::PingForbidden)));
         }
     }
     assert_eq!(probe("tcp://127.0.0.1:1", &[]).check_allowed(), Ok(()));
@@ -468,15 +513,14 @@ fn an_override_answers_except_in_a_drill() {
         ..SenderConfig::default()
     });
     let up = probe("https://shop.example", &[]);
-    let outcome = sender.check_within(&up, true, LONG_TIMEOUT);
+    let outcome = run(&sender, &up, Whole);
     assert_eq!((outcome.status, outcome.body), (Some(200), "hello".into()));
-    let outcome = sender.check_within(&probe("https://shop.example/down", &[]), true, LONG_TIMEOUT);
+    let outcome = run(&sender, &probe("https://shop.example/down", &[]), Whole);
     assert_eq!(outcome.error.as_deref(), Some("The connection is refused"));
 
     sender.settings.is_drill = true;
     assert!(
-        sender
-            .check_within(&up, true, LONG_TIMEOUT)
+        run(&sender, &up, Whole)
             .error
             .is_some_and(|it| it.contains("drill"))
     );

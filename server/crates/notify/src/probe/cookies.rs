@@ -1,0 +1,44 @@
+//! The cookies that a check keeps across redirects (RFC 6265).
+
+use cookie_store::CookieStore;
+use hyper::HeaderMap;
+use hyper::header::SET_COOKIE;
+use url::Url;
+
+/// How many bytes of `Set-Cookie` headers a check keeps. No server accepts as many back.
+const MAX_BYTES: usize = 64 << 10;
+
+/// The cookies of one check.
+#[derive(Default)]
+pub(super) struct CookieJar {
+    store: CookieStore,
+    received_bytes: usize,
+}
+
+impl CookieJar {
+    /// Keeps the valid cookies among the `headers` of a response from `site`.
+    pub(super) fn store(&mut self, site: &Url, headers: &HeaderMap) {
+        for value in headers.get_all(SET_COOKIE) {
+            self.received_bytes += value.len();
+            if self.received_bytes <= MAX_BYTES {
+                let _ = (self.store).parse(&String::from_utf8_lossy(value.as_bytes()), site);
+            }
+        }
+    }
+
+    /// Returns the `Cookie` header for `site`, if there is one. It starts with the cookies that the
+    /// probe has `configured`, unless the site has replaced them.
+    pub(super) fn header(&self, site: &Url, configured: Option<&str>) -> Option<String> {
+        let stored = Vec::from_iter(self.store.get_request_values(site));
+        let is_replaced = |pair: &str| {
+            let name = pair.split('=').next();
+            stored.iter().any(|(other, _)| Some(*other) == name)
+        };
+        let configured = configured.into_iter().flat_map(|text| text.split(';'));
+        let kept = configured.map(str::trim).filter(|pair| !is_replaced(pair));
+
+        let mut pairs = Vec::from_iter(kept.map(str::to_owned));
+        pairs.extend(stored.iter().map(|(name, value)| format!("{name}={value}")));
+        (!pairs.is_empty()).then(|| pairs.join("; "))
+    }
+}
