@@ -13,12 +13,15 @@ import itertools
 import json
 import os
 import re
+import socket
 import sqlite3
+import struct
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+import tomllib
 import uuid
 from pathlib import Path
 
@@ -94,12 +97,14 @@ def apply():
 
 
 def serve(respond):
-    """Starts a web site whose `respond` maps a request to a status and a body. Returns its port."""
+    """Starts a web site whose `respond` maps a request to a status and a body. Its redirects lead to `/`. Returns its port."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
             status, body = respond(self)
             self.send_response(status)
+            if status == 302:
+                self.send_header("Location", "/")
             self.send_header("Content-Length", str(len(body.encode())))
             self.end_headers()
             self.wfile.write(body.encode())
@@ -110,6 +115,30 @@ def serve(respond):
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return server.server_port
+
+
+def serve_dns(records):
+    """Starts a DNS server whose `records` map a name and a type's number to data (RFC 1035, section 4.1). Returns its port."""
+    server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    server.bind(("127.0.0.1", 0))
+
+    def respond():
+        while True:
+            query, client = server.recvfrom(4096)
+            end = query.index(0, 12) + 1
+            kind = int.from_bytes(query[end : end + 2], "big")
+            data = next((data for (name, number), data in records.items() if (dns_name(name), number) == (query[12:end].lower(), kind)), None)
+            answer = struct.pack(">HHHIH", 0xC00C, kind, 1, 60, len(data)) + data if data else b""
+            no_error, name_error = 0x8180, 0x8183
+            header = query[:2] + struct.pack(">5H", no_error if data else name_error, 1, bool(data), 0, 0)
+            server.sendto(header + query[12 : end + 4] + answer, client)
+
+    threading.Thread(target=respond, daemon=True).start()
+    return server.getsockname()[1]
+
+
+def dns_name(name):
+    return b"".join(bytes([len(label)]) + label.encode() for label in name.split(".")) + b"\0"
 
 
 @contextlib.contextmanager
@@ -237,62 +266,115 @@ def from_healthchecks(ping_key=None):
     assert HUB.get(f"/ping/{checks[-1]['uuid']}").status_code == 404
 
 
-# The columns with their defaults.
+# The columns with their defaults; see https://github.com/louislam/uptime-kuma/tree/2.5.14/db.
 KUMA_1 = {
     "name": None, "type": "http", "active": 1, "parent": None, "interval": 20, "retry_interval": 0, "maxretries": 0,
     "url": "https://", "hostname": None, "port": None, "method": "GET", "body": None, "headers": None, "keyword": None,
     "invert_keyword": 0, "upside_down": 0, "ignore_tls": 0, "accepted_statuscodes_json": '["200-299"]', "proxy_id": None,
     "auth_method": None, "basic_auth_user": None, "basic_auth_pass": None, "push_token": None, "json_path": None,
-    "expected_value": None,
+    "expected_value": None, "timeout": 0.0, "maxredirects": 10, "dns_resolve_type": None, "dns_resolve_server": None,
 }
-KUMA_2 = KUMA_1 | {"conditions": "[]", "json_path_operator": None, "bearer_token": None}
+KUMA_2 = KUMA_1 | {"conditions": "[]", "json_path_operator": None, "bearer_token": None, "ping_count": 1}
 
 
 def kuma_site(request):
     login = "Basic " + base64.b64encode("ann:p@ss wörd".encode()).decode()
     if request.path == "/private" and (request.headers["Authorization"], request.headers["X-Team"]) != (login, "ops"):
         return 401, ""
+    if request.path == "/moved":
+        return 302, ""
+    if request.path == "/slow":
+        time.sleep(2)
     return 500 if request.path == "/broken" else 200, '{"db":"up and running"}'
+
+
+def accepting(*statuses):
+    return {"accepted_statuscodes_json": json.dumps(statuses)}
+
+
+def record_conditions(*conditions):
+    """Returns the column for pairs of an operator and a value, as Kuma's server/monitor-conditions/expression.js reads it."""
+    expression = {"type": "expression", "andOr": "and", "variable": "record"}
+    return {"conditions": json.dumps([expression | {"operator": operator, "value": value} for operator, value in conditions])}
 
 
 def from_kuma(columns):
     port = serve(kuma_site)
     site = f"http://127.0.0.1:{port}"
+    a, cname, ptr, mx, txt = 1, 5, 12, 15, 16
+    dns_port = serve_dns({
+        ("example.org", a): socket.inet_aton("192.0.2.7"),
+        ("example.org", mx): b"\0\x0a" + dns_name("mail.example.org"),
+        ("example.org", txt): b"\x0bv=spf1 -all",
+        ("www.example.org", cname): dns_name("example.org"),
+        ("7.2.0.192.in-addr.arpa", ptr): dns_name("example.org"),
+    })
+    dns = {"type": "dns", "hostname": "example.org", "dns_resolve_server": "127.0.0.1", "port": dns_port, "dns_resolve_type": "A"}
     login = {"auth_method": "basic", "basic_auth_user": "ann", "basic_auth_pass": "p@ss wörd"}
+    keyword = {"type": "keyword", "url": site}
     # The form saves the fields of other types too.
-    unused = {"url": site, "keyword": "gone", "headers": '{"A": "b"}', "ignore_tls": 1}
-    moved = [
+    unused = {"url": site, "keyword": "gone", "invert_keyword": 1, "headers": '{"A": "b"}', "ignore_tls": 1, "method": "POST"}
+    unused |= accepting("404") | {"timeout": 48.0}
+    up = [
         {"name": "shop.example.org", "url": site, "keyword": "gone", "headers": "", "auth_method": "", "ignore_tls": 1},
-        {"name": "Broken (old)", "url": f"{site}/broken"},
         {"name": "Private", "url": f"{site}/private", "headers": '{\n  "X-Team": "ops"\n}', **login},
-        {"name": "Found", "type": "keyword", "url": site, "keyword": '"db":"up and running"', "maxretries": 2},
-        {"name": "Missing", "type": "keyword", "url": site, "keyword": "It's open"},
+        {"name": "Found", **keyword, "keyword": '"db":"up and running"', "maxretries": 2},
+        {"name": "Absent", **keyword, "keyword": "error", "invert_keyword": 1},
+        {"name": "Login", "url": f"{site}/private", **accepting("200-299", "401")},
+        # Kuma judges the status at the end of the redirects, unless it may follow none.
+        {"name": "Followed", **keyword, "url": f"{site}/moved", "keyword": "running", **accepting("200-299", "300-399")},
+        {"name": "Redirect", "url": f"{site}/moved", "maxredirects": 0, **accepting("302")},
+        {"name": "Slow", "url": f"{site}/slow", "interval": 300, "timeout": 240.0},
         {"name": "Port", "type": "port", "hostname": "127.0.0.1", "port": port, "maxretries": 3, "retry_interval": 30, **unused},
-        {"name": "Router", "type": "ping", "hostname": "127.0.0.1", **unused},
+        {"name": "Router", "type": "ping", "hostname": "127.0.0.1", **unused, "timeout": 5.0},
         {"name": "Job", "type": "push", "interval": 3600, "push_token": "a" * 10, **unused},
+        {"name": "Address", **unused, **dns},
+        {"name": "Mail", **dns, "dns_resolve_type": "MX"},
+        {"name": "Reverse", **dns, "dns_resolve_type": "PTR", "hostname": "192.0.2.7"},
+    ]
+    down = [
+        {"name": "Broken (old)", "url": f"{site}/broken"},
+        {"name": "Missing", **keyword, "keyword": "It's open"},
+        {"name": "Present", **keyword, "keyword": "running", "invert_keyword": 1},
+        {"name": "Unlocked", "url": site, **accepting("401")},
+        {"name": "Too slow", "url": f"{site}/slow", "timeout": 0.8},
+        {"name": "No such name", **dns, "hostname": "gone.example.org"},
+        {"name": "No such record", **dns, "dns_resolve_type": "AAAA"},
     ]
     skipped = [
         {"name": "Paused", "active": 0},
         {"name": "Upside down", "upside_down": 1},
-        {"name": "Inverted", "type": "keyword", "keyword": "error", "invert_keyword": 1},
         {"name": "Post", "method": "POST", "body": "{}"},
-        {"name": "Status", "accepted_statuscodes_json": '["200-299","401"]'},
         {"name": "NTLM", **login, "auth_method": "ntlm"},
         {"name": "Proxy", "proxy_id": 1},
         {"name": "Query", "type": "json-query", "json_path": "db", "expected_value": "up"},
         {"name": "Group", "type": "group"},
-        {"name": "Resolver", "type": "dns", "hostname": "example.org"},
+        {"name": "Reverse 6", **dns, "dns_resolve_type": "PTR", "hostname": "2001:db8::7"},
     ]
-    if "bearer_token" in columns:
-        skipped.append({"name": "Bearer", "auth_method": "bearer", "bearer_token": "secret"})
+    is_version_2 = "conditions" in columns
+    if is_version_2:
+        up += [
+            {"name": "Equal", **dns, "dns_resolve_server": "127.0.0.1, ::1", **record_conditions(("equals", "192.0.2.7"))},
+            {"name": "Alias", **dns, "dns_resolve_type": "CNAME", "hostname": "www.example.org", **record_conditions(("equals", "example.org"))},
+            {"name": "SPF", **dns, "dns_resolve_type": "TXT", **record_conditions(("equals", "v=spf1 -all"))},
+        ]
+        down.append({"name": "Unequal", **dns, **record_conditions(("equals", "192.0.2.70"))})
+        skipped += [
+            {"name": "Bearer", "auth_method": "bearer", "bearer_token": "secret"},
+            {"name": "Prefix", **dns, **record_conditions(("starts_with", "192."))},
+            {"name": "Two", **dns, **record_conditions(("equals", "192.0.2.7"), ("equals", "192.0.2.8"))},
+        ]
     with sqlite3.connect("kuma.db") as database:
         database.execute(f"CREATE TABLE monitor (id INTEGER PRIMARY KEY, {', '.join(columns)})")
-        rows = [list((columns | row).values()) for row in moved + skipped]
+        rows = [list((columns | row).values()) for row in up + down + skipped]
         database.executemany(f"INSERT INTO monitor VALUES (NULL{', ?' * len(columns)})", rows)
 
     reasons = {it["name"]: it["reason"] for it in run_recipe(KUMA_RECIPE)}
-    assert list(reasons) == [it["name"] for it in skipped]
-    assert [reasons[name] for name in ("Paused", "Status", "Resolver")] == ["paused", "status codes", "type dns"]
+    assert list(reasons) == [it["name"] for it in skipped], reasons
+    assert [reasons[name] for name in ("Paused", "Post", "Group")] == ["paused", "POST", "type group"]
+    timeouts = {it["channel"]: it.get("timeout") for it in tomllib.loads(FILE.read_text())["monitor"]}
+    expected = {"Private": "16s", "Slow": "60s", "Too-slow": "1s", "Port": None, "Router": "5s" if is_version_2 else None}
+    assert {name: timeouts[f"kuma.{name}"] for name in expected} == expected, timeouts
     # This machine may not allow ping.
     edit('probe = "ping://127.0.0.1"', f'probe = "tcp://127.0.0.1:{port}"')
     apply()
@@ -304,8 +386,10 @@ def from_kuma(columns):
     [ping_path] = re.findall(r"/v1/ping/[^\s'\"]+", Path("new.env").read_text())
     assert HUB.get(ping_path).text == "OK"
 
-    states = {f"kuma.{name}": "up" for name in ["shop-example-org", "Private", "Found", "Port", "Router", "Job"]}
-    states |= {"kuma.Broken-old": "down", "kuma.Missing": "down"}
+    def channel(row):
+        return "kuma." + "-".join(re.findall(r"\w+", row["name"]))
+
+    states = {channel(row): "up" for row in up} | {channel(row): "down" for row in down}
     wait_until(lambda: {name: monitor["state"] for name, monitor in monitors().items()} == states)
 
 
