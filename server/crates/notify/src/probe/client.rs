@@ -122,9 +122,22 @@ impl<S: Read + Write> Driver<S> {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
             result => result?,
         };
+        if !std::mem::replace(&mut buffers.has_started, true) {
+            normalize_version(&mut input[..len]);
+        }
         buffers.input.extend_from_slice(&input[..len]);
         buffers.is_closed = len == 0;
         Ok(())
+    }
+}
+
+/// Makes the `start` of a response say HTTP/1.1. hyper would refuse a version in lowercase, and
+/// HTTP/1.0 with a `Transfer-Encoding`, which simple proxies pass on.
+fn normalize_version(start: &mut [u8]) {
+    if let Some(version) = start.first_chunk_mut::<8>()
+        && version[..7].eq_ignore_ascii_case(b"HTTP/1.")
+    {
+        *version = *b"HTTP/1.1";
     }
 }
 
@@ -132,6 +145,8 @@ impl<S: Read + Write> Driver<S> {
 struct Buffers {
     input: Vec<u8>,
     output: Vec<u8>,
+    /// Whether any input has arrived.
+    has_started: bool,
     /// Whether the input has ended.
     is_closed: bool,
 }

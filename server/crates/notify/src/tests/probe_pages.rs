@@ -58,6 +58,15 @@ fn odd_header_lines_are_tolerated() {
 }
 
 #[test]
+fn the_version_of_a_response_does_not_matter() {
+    for version in ["HTTP/1.0", "http/1.1"] {
+        let rest = "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nopen\r\n0\r\n\r\n";
+        let host = answering(format!("{version} {rest}"));
+        assert_eq!(check(&format!("http://{host}")).body, "open", "{version}");
+    }
+}
+
+#[test]
 fn compressed_bodies_are_decoded() {
     let level = Compression::fast();
     let whole = gzip(WORD);
