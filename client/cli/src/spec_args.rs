@@ -7,6 +7,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
+/// clap's name for the option `timeout` of a spec.
+pub(crate) const SPEC_TIMEOUT: &str = "spec_timeout";
+
 /// The options of `S` that were given. They serialize as the arguments of its command.
 #[derive(Debug)]
 pub(crate) struct SpecArgs<S> {
@@ -52,7 +55,7 @@ impl<S: Spec> Args for SpecArgs<S> {
 impl<S: Spec> FromArgMatches for SpecArgs<S> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let given = S::KEYS.iter().filter_map(|key| {
-            let values = matches.get_many::<String>(key.argument)?;
+            let values = matches.get_many::<String>(id(key))?;
             Some((key.argument, values.cloned().collect()))
         });
         Ok(SpecArgs {
@@ -67,8 +70,17 @@ impl<S: Spec> FromArgMatches for SpecArgs<S> {
     }
 }
 
+/// Returns clap's name for an option. It must differ from those of the global options, whose values
+/// clap copies into every subcommand.
+fn id(key: &Key) -> &'static str {
+    match key.argument {
+        "timeout" => SPEC_TIMEOUT,
+        argument => argument,
+    }
+}
+
 fn declare(key: &'static Key) -> Arg {
-    let arg = Arg::new(key.argument)
+    let arg = Arg::new(id(key))
         .long((!key.is_positional).then_some(key.name))
         .value_name(key.placeholder)
         .value_parser(move |text: &str| key.check(text).map(|()| text.to_owned()))

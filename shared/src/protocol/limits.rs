@@ -371,6 +371,8 @@ pub const MAX_EXCLUSIONS: usize = 100;
 pub const MAX_PROBES: usize = 2_000;
 /// The shortest interval between the checks of a probe.
 pub const MIN_PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest time that a probe may allow for a check.
+pub const MAX_PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of a monitor's own conditions.
 pub const MAX_CONDITIONS: usize = 10;
 /// The maximum length of a condition's field and value together, in bytes.

@@ -10,12 +10,14 @@ spec! {
         /// What counts as a sign of life: ping for pings alone, or activity for the messages of
         /// devices and programs too [default: ping, or activity for an MQTT topic and with conditions]
         kind: Option<MonitorKind> = "KIND",
-        /// Check this http, https, tcp, tls or ping address (admins only)
+        /// Check this http, https, tcp, tls, ping or dns address (admins only)
         probe: Option<String> = "URL".secret(),
         /// Send this secret header with the probe. A name alone keeps its value
         header: Vec<String> = "NAME: VALUE".secret(),
         /// Accept any certificate from the probed address, even an expired one
         insecure: bool = "off",
+        /// How long a check of the probe may take, up to 1m [default: 10s]
+        timeout: Option<Seconds> = "DURATION",
         /// Expect a message at this interval, or probe at it [default for a probe: 1m]
         every: Option<Seconds> = "DURATION",
         /// Expect a message at the times of this cron expression
@@ -24,8 +26,8 @@ spec! {
         tz: Option<String> = "ZONE",
         /// How late a message may be [default: 1h, or the interval if that is shorter]
         grace: Option<Seconds> = "DURATION",
-        /// A condition for each reading, such as '< -15' or 'battery > 15', with ==, !=, <, <=, >, >=
-        /// or contains
+        /// A condition for each reading, such as '< -15', 'battery > 15', 'status == 2xx,401',
+        /// 'body not contains Error', 'length(errors) == 0' or 'age(last_seen) < 1h'
         expect: Vec<String> = "CONDITION",
         /// A condition whose alert has the default priority
         warn: Vec<String> = "CONDITION",

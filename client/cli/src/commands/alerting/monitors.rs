@@ -5,20 +5,26 @@ use super::time_cell;
 use crate::commands::lists::print_list;
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, read_if_dash};
-use crate::spec_args::SpecArgs;
+use crate::spec_args::{SPEC_TIMEOUT, SpecArgs};
 use clap::{Args, Subcommand};
 use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorReply, MonitorsReply};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
 use hubbub_console::table::{Table, key_values, or_dash};
+use hubbub_console::units::parse_timeout;
 use hubbub_shared::Op;
 use hubbub_shared::duration::format_seconds;
 use hubbub_shared::encoding::text::delivery::format_millis;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::protocol::limits::MAX_PROBE_TIMEOUT;
 use hubbub_shared::protocol::spec::MonitorSpec;
 use serde::Serialize;
 use serde_json::json;
+use std::time::Duration;
+
+/// How long to wait for the reply to a dry run, which may include the slowest check.
+const DRY_RUN_TIMEOUT: Duration = MAX_PROBE_TIMEOUT.saturating_add(Duration::from_secs(15));
 
 const PING_COMMAND: &str = "curl -fsS -m 30 --retry 7 --retry-all-errors -o /dev/null PING_URL/$?";
 
@@ -52,6 +58,7 @@ pub(crate) enum MonitorCommand {
 #[derive(Debug, Args, Serialize)]
 #[command(
     mut_arg("every", |every| every.conflicts_with_all(["cron", "tz"])),
+    mut_arg(SPEC_TIMEOUT, |timeout| timeout.short('t')),
     mut_arg("ping_key", |key| key.allow_hyphen_values(true))
 )]
 #[command(after_help = "\
@@ -80,6 +87,11 @@ pub(crate) struct AddMonitorArgs {
     /// Only show the verdict on the latest reading, or on one check
     #[arg(long)]
     dry_run: bool,
+    /// Timeout for connecting to the hub and for its reply [default: 5s; 75s with --dry-run]
+    // This renames the global option with the same ID, which frees `--timeout` for the probe.
+    #[arg(id = "timeout", long = "hub-timeout", value_name = "DURATION", value_parser = parse_timeout)]
+    #[serde(skip)]
+    hub_timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args, Serialize)]
@@ -96,7 +108,10 @@ pub(crate) struct MonitorsArgs {
 
 /// Runs `hubbub monitor`.
 pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> Result<(), Failure> {
+    let mut globals = globals.clone();
     if let MonitorCommand::Add(args) = &mut command {
+        let default_timeout = args.dry_run.then_some(DRY_RUN_TIMEOUT);
+        globals.timeout = args.hub_timeout.or(globals.timeout).or(default_timeout);
         for key in args.spec.values_mut("ping_key") {
             *key = read_if_dash(Some(key.clone()), "Ping key")?.unwrap_or_default();
         }
@@ -105,7 +120,7 @@ pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> R
         MonitorCommand::List(_) => TokenUse::User,
         _ => TokenUse::Author,
     };
-    let hub = Runner::connect(globals, token_use).await?;
+    let hub = Runner::connect(&globals, token_use).await?;
     match &command {
         MonitorCommand::List(args) => hub.print(Op::Monitors, args, print_monitors).await,
         MonitorCommand::Delete { .. } | MonitorCommand::Forget { .. } => {

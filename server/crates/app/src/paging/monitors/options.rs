@@ -9,7 +9,7 @@ use crate::context::Result;
 use crate::interop::translate::TOPICS;
 use crate::paging::arguments::seconds_within;
 use crate::paging::time::Zone;
-use hubbub_notify::probe::Probe;
+use hubbub_notify::probe::{CHECK_TIMEOUT, Probe};
 use hubbub_shared::clock;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::names::{Pattern, is_topic, literal};
@@ -17,7 +17,7 @@ use hubbub_shared::protocol::command::{Arguments, Command};
 use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
-    MAX_ALERT_TIME, MAX_CONDITIONS, MAX_EXCLUSIONS, MIN_PROBE_INTERVAL,
+    MAX_ALERT_TIME, MAX_CONDITIONS, MAX_EXCLUSIONS, MAX_PROBE_TIMEOUT, MIN_PROBE_INTERVAL,
 };
 use hubbub_shared::protocol::spec::{MonitorSpec, Priority, Seconds, Spec};
 use std::time::Duration;
@@ -69,6 +69,9 @@ pub(super) fn merge(
     {
         old.header.clear();
         old.insecure = false;
+    }
+    if command.has("probe") && given.probe.is_none() {
+        old.timeout = None;
     }
     // One kind of schedule replaces another, and a probe has only an interval.
     if given.cron.is_some() {
@@ -174,6 +177,9 @@ impl MonitorDefinition {
             probe: probe.map(Probe::address),
             header: probe.map(Probe::header_names).unwrap_or_default(),
             insecure: probe.is_some_and(Probe::is_insecure),
+            timeout: (probe.map(Probe::timeout))
+                .filter(|timeout| *timeout != CHECK_TIMEOUT)
+                .map(|timeout| Seconds(timeout.as_secs())),
             every: every_s.filter(|_| every_s != default_every_s).map(Seconds),
             cron: schedule.and_then(MonitorSchedule::cron),
             tz: schedule.and_then(MonitorSchedule::tz),
@@ -235,9 +241,16 @@ fn parse_source(
         if is_pattern {
             return invalid("a probe needs one channel for its readings, such as web.shop");
         }
+        let timeout_s = seconds_within("timeout", spec.timeout, SECOND..=MAX_PROBE_TIMEOUT)?;
         return Probe::parse(address, &spec.header, spec.insecure, previous)
-            .map(MonitorSource::Probe)
+            .map(|probe| MonitorSource::Probe(probe.with_timeout(timeout_s)))
             .map_err(|invalid| ProtocolError::bad_argument(invalid.0));
+    }
+    if spec.timeout.is_some() {
+        return invalid(
+            "only a probe has a timeout; to say how late a job or a device may report, give a grace \
+             period",
+        );
     }
     if !spec.header.is_empty() || spec.insecure || spec.kind == Some(MonitorKind::Probe) {
         return invalid("these options need an address to probe, such as https://example.org");
