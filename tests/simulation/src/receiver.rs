@@ -19,6 +19,7 @@ pub struct Receiver;
 struct Endpoint {
     response: Option<Response>,
     body: String,
+    is_exhausted: bool,
     headers: Vec<(&'static str, &'static str)>,
     /// Responses with their bodies that come first, and are used once each.
     queued: VecDeque<(Response, String)>,
@@ -46,6 +47,11 @@ impl Receiver {
         with_endpoint(path, |endpoint| {
             endpoint.queued.push_back((response, body.to_owned()));
         });
+    }
+
+    /// Sets whether the hub's system lacks the memory to make requests for `path`.
+    pub fn set_exhausted(&self, path: &str, is_exhausted: bool) {
+        with_endpoint(path, |endpoint| endpoint.is_exhausted = is_exhausted);
     }
 
     /// Sets the body of future responses for `path`.
@@ -82,6 +88,9 @@ pub(crate) fn serve(
     _: MiddlewareNext<'_>,
 ) -> Result<http::Response<Body>, ureq::Error> {
     let (head, content) = request.into_parts();
+    if with_endpoint(&head.uri.path()[1..], |endpoint| endpoint.is_exhausted) {
+        return Err(io::Error::from(ErrorKind::OutOfMemory).into());
+    }
     let mut body = Vec::new();
     content.into_reader().read_to_end(&mut body)?;
     let headers = head.headers.iter().map(|(name, value)| {

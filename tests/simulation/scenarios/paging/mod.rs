@@ -20,6 +20,7 @@ mod patterns;
 mod people;
 mod phones;
 mod policies;
+mod probe_schedule;
 mod probes;
 mod random_readings;
 mod readings;

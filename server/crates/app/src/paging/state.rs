@@ -1,6 +1,7 @@
 //! The state that a server holds for the commands and tasks of paging.
 
 use super::health::status::PagingHealth;
+use super::health::unchecked::UncheckedProbes;
 use super::monitors::readings::Readings;
 use event_listener::Event;
 use futures::channel::oneshot;
@@ -26,6 +27,7 @@ pub(crate) struct PagingState {
     /// The space for attachments in bytes, which the self-check watches.
     pub file_budget: OnceLock<u64>,
     pub activity: Activity,
+    pub unchecked: UncheckedProbes,
     /// The tenant of each command that is sending tests or verification codes. Each of its threads
     /// holds a strong reference, so the reference count is the number of threads.
     pub test_threads: Mutex<Vec<Weak<Tenant>>>,
@@ -50,6 +52,7 @@ impl Default for PagingState {
             health: Mutex::new(Err("the server is starting")),
             file_budget: OnceLock::new(),
             activity: Activity::default(),
+            unchecked: UncheckedProbes::default(),
             test_threads: Mutex::default(),
             contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
             paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),

@@ -5,4 +5,5 @@ mod notice;
 mod problems;
 pub(crate) mod self_check;
 pub(crate) mod status;
+pub(crate) mod unchecked;
 pub(crate) mod watchdog;

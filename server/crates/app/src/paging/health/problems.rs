@@ -62,6 +62,8 @@ const MAX_REJECTED_SECRETS: usize = 10;
 const MAX_PRIORITY: u8 = 5;
 const PRIVATE_CHANNEL: &str = "a private channel";
 pub(crate) const REDUNDANCY_KEY: &str = "redundancy";
+/// The start of the key of each server's alert about the probes that it cannot check.
+pub(crate) const UNCHECKED_PROBES: &str = "unchecked-probes";
 const DISK_KEY: &str = "disk";
 const FILES_KEY: &str = "files";
 const EVICTED_FILES_KEY: &str = "evicted-files";
@@ -171,6 +173,7 @@ impl Inspection<'_> {
             self.unpaged_alerts(sql)?,
             exhausted_quotas(sql)?,
             unmonitored_devices(sql)?,
+            self.unchecked_probes(),
             self.failing_watchdog(sql)?,
             self.low_disk(unresolved),
             self.low_file_space(sql)?,
@@ -386,6 +389,25 @@ impl Inspection<'_> {
         );
         let is_low = attachments::quota::is_running_out(sql, budget)?;
         Ok(is_low.then(|| Problem::new(FILES_KEY, title, &text, Consequence::Minor)))
+    }
+
+    fn unchecked_probes(&self) -> Option<Problem> {
+        let probes = self.server.paging.unchecked.overdue();
+        let priority = probes.iter().map(|(_, probe)| probe.priority).max()?;
+        let lines = probes.iter().map(|(channel, probe)| {
+            let channel = self.server.public_name(channel);
+            format!("{channel}, because {}", probe.reason)
+        });
+        let name = &self.server.broker.name;
+        Problem::group(
+            &format!("{UNCHECKED_PROBES}@{name}"),
+            &format!("The server {name} cannot check some addresses"),
+            "An outage would go unnoticed for:",
+            "The addresses may be fine. This alert ends when they are checked again.",
+            &Vec::from_iter(lines),
+            // One member stands for all, so that each further probe does not page again.
+            vec![Affected::new("probes", Consequence::Lost(priority))],
+        )
     }
 
     fn expiring_certificate(&self) -> Option<Problem> {

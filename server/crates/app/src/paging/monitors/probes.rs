@@ -7,13 +7,15 @@ use super::checks::{self, JudgedCheck};
 use super::condition::Reading;
 use super::definition::{MonitorDefinition, MonitorSchedule};
 use super::readings::Arrival;
+use super::rules::PROBE_KEY;
 use crate::context::{Result, Server};
+use crate::paging::health::unchecked::TOLERATED_TIME;
 use crate::publish::single::SingleMessage;
 use futures::future::{AbortHandle, FutureExt, abortable};
 use hubbub_auth::digest;
 use hubbub_broker::Item;
 use hubbub_net::rt;
-use hubbub_notify::probe::LocalError;
+use hubbub_notify::probe::{CheckPermit, LocalError, Prognosis};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
@@ -22,11 +24,16 @@ use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MIN_PROBE_INTERVAL;
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The pause between the first checks of two probes, which spreads the load after a start.
 const START_SPACING: Duration = Duration::from_millis(4);
+/// How soon a good check is confirmed by another at the latest.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(60);
+/// A target hangs if its check takes this long to fail.
+const HANGING_TIME: Duration = Duration::from_secs(1);
 
 /// Keeps a task running for each probe of this server, until the server drains.
 pub(crate) async fn run(server: Arc<Server>) {
@@ -64,8 +71,9 @@ pub(crate) async fn run(server: Arc<Server>) {
                 rt::spawn(task.map(drop));
                 tasks.insert(channel, (monitor, handle));
             }
-            for (_, handle) in old.values() {
+            for (channel, (_, handle)) in &old {
                 handle.abort();
+                server.paging.unchecked.remove(channel);
             }
         }
         rt::timeout_at(rt::next_tick(Duration::from_secs(1)), changed).await;
@@ -77,53 +85,113 @@ pub(crate) async fn run(server: Arc<Server>) {
 
 /// Checks one address at its interval, starting at `due_at`. Never returns.
 async fn repeat(server: Arc<Server>, monitor: Arc<MonitorDefinition>, mut due_at: Instant) {
-    let every_s = monitor.schedule.as_ref().and_then(MonitorSchedule::every_s);
-    let every = Duration::from_secs(every_s.unwrap_or_default());
-    let tolerance = Duration::from_secs(monitor.for_s);
     let mut last_faults = None;
+    let mut prognosis = Prognosis::Prompt;
     loop {
         rt::sleep(due_at.saturating_duration_since(clock::now())).await;
-        // After a pause of the process, the missed checks are skipped.
+        let permit = admit(&server, &monitor, prognosis).await;
+        // After a pause of the process or a wait for the permit, the missed checks are skipped.
         let at = Arrival::now();
         if clock::since(due_at) > Duration::from_secs(1) {
             due_at = at.instant;
         }
-        let mut interval = every;
-        // If the check cannot run, the monitor's deadline passes.
-        match server.check(monitor.clone()).await {
-            Ok(mut check) => {
-                server.publish_check(&monitor.channel, &mut check, at).await;
-                let faults = Some(check.faults());
-                if faults != last_faults {
-                    server.paging.activity.urgent.notify(1);
-                    // Only another check can show that a new fault has lasted.
-                    if !tolerance.is_zero() && faults != Some(Vec::new()) {
-                        interval = every.min(tolerance);
-                    }
-                }
-                last_faults = faults;
+
+        // A check that the hub cannot make is no reading.
+        let mut check = match server.run_check(monitor.clone(), permit).await {
+            Ok(check) => check,
+            Err(error) => {
+                server.paging.unchecked.insert(&monitor, at.instant, &error);
+                due_at += MIN_PROBE_INTERVAL;
+                continue;
             }
-            Err(error) => log::warn!(channel = monitor.channel; "{}", error.message),
+        };
+        server.paging.unchecked.remove(&monitor.channel);
+        let is_slow = clock::since(at.instant) >= HANGING_TIME;
+        server.publish_check(&monitor.channel, &mut check, at).await;
+
+        let faults = check.faults();
+        prognosis = if !has_answered(&faults) && is_slow {
+            Prognosis::Hanging
+        } else {
+            Prognosis::Prompt
+        };
+
+        if last_faults.as_ref() != Some(&faults) {
+            server.paging.activity.urgent.notify(1);
         }
-        due_at += interval.max(MIN_PROBE_INTERVAL);
+        due_at += next_interval(&monitor, last_faults.as_deref(), &faults);
+        last_faults = Some(faults);
     }
 }
 
+/// Waits until a check may start. A long wait is the hub's problem.
+async fn admit(server: &Server, monitor: &MonitorDefinition, prognosis: Prognosis) -> CheckPermit {
+    let since = clock::now();
+    let mut admission = pin!(server.delivery.sender.admit_check(prognosis));
+    // A target that hangs is known to be down, so its wait hides nothing.
+    if prognosis == Prognosis::Prompt {
+        if let Some(permit) = rt::timeout_at(since + TOLERATED_TIME, &mut admission).await {
+            return permit;
+        }
+        let reason = "the hub's limit on open files is too low for so many checks at once";
+        server.paging.unchecked.insert(monitor, since, &reason);
+    }
+    admission.await
+}
+
+/// Returns the time from the start of a check with these `faults` to that of the next one.
+/// `last_faults` are those of the previous check, if there was one.
+fn next_interval(
+    monitor: &MonitorDefinition,
+    last_faults: Option<&[Arc<str>]>,
+    faults: &[Arc<str>],
+) -> Duration {
+    let every_s = monitor.schedule.as_ref().and_then(MonitorSchedule::every_s);
+    let mut interval = Duration::from_secs(every_s.unwrap_or_default());
+
+    // Only another check can show that a new fault has lasted.
+    if monitor.for_s > 0 && !faults.is_empty() && last_faults != Some(faults) {
+        interval = interval.min(Duration::from_secs(monitor.for_s));
+    }
+    // An alert needs two good checks to resolve. Before the first check, any alert may be open.
+    let has_recovered = |key| has_answered(faults) && !faults.contains(key);
+    if last_faults.is_none_or(|keys| keys.iter().any(has_recovered)) {
+        interval = interval.min(CONFIRMATION_INTERVAL);
+    }
+    interval.max(MIN_PROBE_INTERVAL)
+}
+
+/// Returns `true` if a check with these `faults` has had a proper answer, and so judged every rule.
+fn has_answered(faults: &[Arc<str>]) -> bool {
+    !faults.contains(&PROBE_KEY.into())
+}
+
 impl Server {
-    /// Checks the address of a monitor, which must be a probe. Takes up to 10 seconds. Fails with
-    /// `too-many` if the system cannot create a thread.
+    /// Checks the address of a monitor, which must be a probe. Waits for a permit, and then for up
+    /// to the probe's timeout. Fails with `too-many` if the hub cannot make the check.
     pub(super) async fn check(
         self: &Arc<Self>,
         monitor: Arc<MonitorDefinition>,
     ) -> Result<JudgedCheck> {
+        let permit = self.delivery.sender.admit_check(Prognosis::Prompt).await;
+        let result = self.run_check(monitor, permit).await;
+        result.map_err(|error| ProtocolError::new(Code::TooMany, format!("cannot probe: {error}")))
+    }
+
+    async fn run_check(
+        &self,
+        monitor: Arc<MonitorDefinition>,
+        permit: CheckPermit,
+    ) -> std::result::Result<JudgedCheck, LocalError> {
         let delivery = self.delivery.clone();
         let check = rt::unblock_alone("probe", move || {
+            // The thread holds the permit, because it outlives a task that is aborted.
+            let _permit = permit;
             let probe = monitor.source.probe().expect("the caller passes a probe");
             let outcome = delivery.sender.check(probe, &checks::plan(&monitor))?;
             Ok(checks::judge(&monitor, outcome, clock::timestamp()))
         });
-        let result = check.await.map_err(LocalError::from).flatten();
-        result.map_err(|error| ProtocolError::new(Code::TooMany, format!("cannot probe: {error}")))
+        check.await?
     }
 
     /// Publishes a check's reading, and passes it to the channel's monitor. The conditions of
