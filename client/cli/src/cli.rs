@@ -766,8 +766,10 @@ mod tests {
         let cli = definition();
         let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
         for (path, command) in descendants(&cli, "hubbub") {
-            // `--cert-key` is the global `--key` under another name.
-            let is_own = |argument: &&clap::Arg| argument.get_long() != Some("cert-key");
+            // These are the global `--key` and `--timeout` under other names.
+            let is_own = |argument: &&clap::Arg| {
+                !matches!(argument.get_long(), Some("cert-key" | "hub-timeout"))
+            };
             for argument in command.get_arguments().filter(is_own) {
                 assert!(
                     !global_ids.contains(&argument.get_id().as_str()),
@@ -788,6 +790,18 @@ mod tests {
                     assert!(channel_args::Syntax::of(arg).is_some(), "{path}: {help}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn timeout_of_a_probe_is_not_mistaken_for_that_of_the_connection() {
+        for (line, expected) in [
+            ("hubbub monitor add shop --timeout 30s", None),
+            ("hubbub --timeout 2s monitor add shop -t 30s", Some(2)),
+            ("hubbub monitor add shop --hub-timeout 2s", Some(2)),
+        ] {
+            let cli = Cli::try_parse_from(line.split(' ')).expect(line);
+            assert_eq!(cli.globals.timeout, expected.map(Duration::from_secs));
         }
     }
 
