@@ -143,10 +143,9 @@ fn http_cases(closed: SocketAddr) -> Vec<Case> {
         ("silent", Down(TIMEOUT)),
         ("close", Down("closed without an answer")),
         ("large", Up),
-        ("truncated", Down("cut off")),
-        ("slow", Down("not complete within 10 seconds")),
-        // The exporter reads these until its timeout. A server that has sent a mebibyte is serving,
-        // and a camera's stream is not meant to end.
+        // The exporter reads every body to its end. The hub reads one only for a condition.
+        ("truncated", UpOnlyForHub),
+        ("slow", UpOnlyForHub),
         ("endless", UpOnlyForHub),
         ("camera", UpOnlyForHub),
     ];

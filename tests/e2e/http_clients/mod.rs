@@ -9,6 +9,7 @@ mod guides;
 mod mobile_apps;
 mod node;
 mod ntfy;
+mod odd_sites;
 mod prometheus;
 mod python;
 mod sso;
