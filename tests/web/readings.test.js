@@ -40,14 +40,48 @@ test("fields are found in plain values, and in nested JSON that may be text", ()
   assert.deepEqual(Object.fromEntries(fieldsOf(tasmota)), {
     "ENERGY.Power.0": "4",
     "ENERGY.Power.1": "7",
+    "ENERGY.Power": "[…]",
     on: "true",
   });
   assert.equal(mainField(["battery", "linkquality", "humidity"]), "humidity");
 });
 
+test("numbers are read as devices write them", () => {
+  const cases = {
+    "21.5 °C": 21.5,
+    "87%": 87,
+    "-3,5": -3.5,
+    "0,125": 0.125,
+    "12 µg/m³": 12,
+    "1e3": 1000,
+  };
+  for (const [text, number] of Object.entries(cases)) assert.equal(toNumber(text), number, text);
+  for (const text of [
+    "1,234",
+    "1,234 W",
+    "1,234.5",
+    "12:30",
+    "2026-05-04",
+    "3 files were copied",
+  ]) {
+    assert.ok(Number.isNaN(toNumber(text)), text);
+  }
+  assert.deepEqual([...fieldsOf("21.5\0")], [["", "21.5"]]);
+  const broken = '{"a":nan,"b":,"c":21,5,"d":"x:1,","e":[nan,4],"f": {"g": 5}}\0';
+  assert.deepEqual(
+    [...fieldsOf(broken).values()],
+    ["nan", "", "21,5", "x:1,", "nan", "4", "[…]", "5"],
+  );
+});
+
+test("placeholder does not hide the latest usable value", () => {
+  const history = [message(1, { a: 20 }), message(2, { a: "unavailable", b: "nan" })];
+  assert.deepEqual(Object.fromEntries(latestValues(history)), { a: "20", b: "" });
+});
+
 test("hostile payloads have few fields and no odd numbers", () => {
   assert.equal(fieldsOf(sequence(10_000, Number)).size, 64);
-  assert.equal(fieldsOf(`${"[".repeat(5000)}1${"]".repeat(5000)}`).size, 0);
+  assert.equal(fieldsOf(`${"[".repeat(5000)}1${"]".repeat(5000)}`).size, 7);
   for (const text of ["", " ", "0x10", "Infinity", "1e999", "1.2.3", "unavailable"]) {
     assert.ok(Number.isNaN(toNumber(text)), text);
   }
@@ -102,6 +136,10 @@ test("line breaks at a long pause and at a failure", () => {
     linesOf(series, period(0, 60)).map(({ length }) => length),
     [20, 2, 1],
   );
+});
+
+test("single reading is a line of one point", () => {
+  assert.deepEqual(linesOf(points([5, 1]), period(0, 60)), [points([5, 1])]);
 });
 
 test("dense line keeps its spikes and its newest point", () => {

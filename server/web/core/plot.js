@@ -43,7 +43,7 @@ export function linesOf(points, { start, end }) {
     const measured = column.filter(({ value }) => !Number.isNaN(value));
     const [first] = measured;
     if (first) {
-      if (first.at - previousAt > maxPause) lines.push([]);
+      if (!lines.length || first.at - previousAt > maxPause) lines.push([]);
       const lowest = measured.reduce((a, b) => (b.value < a.value ? b : a));
       const highest = measured.reduce((a, b) => (b.value > a.value ? b : a));
       const kept = [lowest, highest, shown.at(-1)];

@@ -24,24 +24,60 @@ const MAX_FIELDS = 64;
 const MAX_FIELD_LENGTH = 100;
 const MAX_DEPTH = 6;
 const NUMBER = /^[-+]?(\d{1,20}(\.\d{0,20})?|\.\d{1,20})(e[-+]?\d\d?)?$/i;
+const MAX_NUMBER_LENGTH = 64;
+/** Digits, and then a unit such as `°C`, `%` or `ug/m3`, but not the rest of a time or a sentence. */
+const QUANTITY = /^([-+.,\d]+)\s*(?:° )?[^\d\s:]*(?:m[23])?$/;
+/** A comma that may as well separate thousands. */
+const THOUSANDS = /^[-+]?[1-9]\d{0,2},\d{3}$/;
+/** What devices and gateways send in place of a value that they do not have. */
+const PLACEHOLDER = /^(|null|-?nan|unavailable|unknown)$/i;
+/** A string of JSON, or else a value without quotes, such as `nan`, `21,5` or nothing at all. */
+const STRING_OR_BARE = /("(?:[^"\\]|\\.)*"?)|(?<=:)(?:[^"{}[\]:,]|,\d)*(?=[,}])|-?\bnan\b/gi;
 /** Fields that describe the device or the message, and are rarely what it measures. */
 const SECONDARY_FIELD = /battery|linkquality|voltage|rssi|version|status|(^|[._])(id|ts|time)$/i;
 
 /**
- * Returns the number that a text spells, or else NaN.
+ * Whether a text is a number with a decimal point and without a unit, as a limit must be.
  * @param {string} text
  */
-export const toNumber = (text) => (NUMBER.test(text.trim()) ? Number(text) : Number.NaN);
+export const isPlainNumber = (text) => NUMBER.test(text);
 
 /**
- * Whether a message can be a reading. Chat, alerts and the pings of jobs are not.
+ * Returns the number in a value as the hub's conditions read it, or else NaN. A unit may follow it,
+ * and its decimal mark may be a comma.
+ * @param {string} text
+ */
+export function toNumber(text) {
+  if (text.length > MAX_NUMBER_LENGTH) return Number.NaN;
+  if (isPlainNumber(text.trim())) return Number(text);
+  const [, digits = ""] = QUANTITY.exec(text.trim().replace("−", "-")) ?? [];
+  const number = digits.replace(",", ".");
+  return isPlainNumber(number) && !THOUSANDS.test(digits) ? Number(number) : Number.NaN;
+}
+
+/**
+ * Whether a value of {@link fieldsOf} is a list.
+ * @param {string} text
+ */
+export const isList = (text) => text === "[]" || text === "[…]";
+
+/**
+ * Whether a message can be a reading. Chat, alerts, the pings of jobs and the text of a file are not.
  * @param {{ readonly headers: DeepReadonly<MessageHeaders> }} message
  */
-export const isReading = ({ headers: { isCheck, isTyped, isHeartbeat, alert, deletedBy } }) =>
-  isCheck || !(isTyped || isHeartbeat || alert || deletedBy);
+export const isReading = ({ headers }) =>
+  headers.isCheck ||
+  !(
+    headers.isTyped ||
+    headers.isHeartbeat ||
+    headers.alert ||
+    headers.deletedBy ||
+    headers.attachment
+  );
 
 /**
  * Returns the values in a payload as text, by their dotted path. That of a plain value is empty.
+ * A list follows its entries, as `[]` or `[…]`.
  * @param {unknown} payload Sanitized. JSON may be inside a string, as it is when sent over MQTT.
  */
 export function fieldsOf(payload) {
@@ -54,7 +90,11 @@ export function fieldsOf(payload) {
   function visit(value, path) {
     if (fields.size >= MAX_FIELDS || path.length > MAX_DEPTH || value === null) return;
     if (isObject(value)) for (const key of Object.keys(value)) visit(value[key], [...path, key]);
-    else if (path.join(".").length <= MAX_FIELD_LENGTH) fields.set(path.join("."), String(value));
+
+    const field = path.join(".");
+    if (fields.size >= MAX_FIELDS || field.length > MAX_FIELD_LENGTH) return;
+    if (Array.isArray(value)) fields.set(field, value.length ? "[…]" : "[]");
+    else if (!isObject(value)) fields.set(field, String(value));
   }
   visit(parseJson(payload), []);
   return fields;
@@ -62,10 +102,25 @@ export function fieldsOf(payload) {
 
 /** @param {unknown} payload */
 function parseJson(payload) {
+  if (typeof payload !== "string") return payload;
+  // Firmware in C may send the end of its string too.
+  const text = payload.replace(/(?<!\0)\0+$/, "").trim();
+  if (!/^[{["]/.test(text)) return text;
+  // Firmware also formats JSON by hand. In quotes, a bad value costs only its field.
+  const quoteBare = () =>
+    text.replace(STRING_OR_BARE, (bare, string) => string ?? JSON.stringify(bare.trim()));
+  return tryParse(text) ?? tryParse(quoteBare()) ?? text;
+}
+
+/**
+ * @param {string} json
+ * @returns {unknown}
+ */
+function tryParse(json) {
   try {
-    return typeof payload === "string" && /^\s*[{["]/.test(payload) ? JSON.parse(payload) : payload;
+    return JSON.parse(json);
   } catch {
-    return payload;
+    return undefined;
   }
 }
 
@@ -78,7 +133,7 @@ export const hasNumber = (message) =>
   [...fieldsOf(message.data).values()].some((text) => !Number.isNaN(toNumber(text)));
 
 /**
- * Returns the latest value of each field in some readings.
+ * Returns the latest usable value of each field in some readings, or "" if it has had none.
  * @param {StoredMessage[]} messages Oldest first.
  */
 export function latestValues(messages) {
@@ -86,7 +141,8 @@ export function latestValues(messages) {
   /** @type {Map<string, string>} */
   const values = new Map();
   for (const [field, text] of readings.flatMap(({ data }) => [...fieldsOf(data)])) {
-    if (text && !values.has(field) && values.size < MAX_FIELDS) values.set(field, text);
+    const isWanted = values.has(field) ? !values.get(field) : values.size < MAX_FIELDS;
+    if (isWanted && (field || text)) values.set(field, PLACEHOLDER.test(text) ? "" : text);
   }
   return values;
 }

@@ -21,7 +21,7 @@ const SAMPLE_SIZE = 10;
 function hasReadings({ items, hasChecks }) {
   const messages = items.slice(-SAMPLE_SIZE).filter((item) => item.type === "message");
   const sample = messages.filter(({ headers }) => !headers.alert);
-  return hasChecks || sample.filter(hasNumber).length > Math.max(1, sample.length / 2);
+  return hasChecks || sample.filter(hasNumber).length > sample.length / 2;
 }
 
 export class ChannelChart {
