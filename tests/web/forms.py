@@ -1,14 +1,20 @@
-"""Tests that a form which was open does not overwrite a newer change.
+"""Tests that forms lose nothing: neither what was typed, nor a change that is newer than the form.
 
 Usage: python3 forms.py http://127.0.0.1:7411 OPERATOR_TOKEN AXE_JS [SCREENSHOT_DIRECTORY]
 
 The hub must start without accounts. Needs the prerequisites of browser.py.
 """
 
+import http.server
 import os
+import re
 import shutil
 import socket
+import socketserver
+import struct
 import sys
+import threading
+import time
 
 from playwright.sync_api import expect, sync_playwright
 from support import DESKTOP, MailRelay, auditor, click, commander, expect_online, log_in, pick, serve
@@ -17,6 +23,29 @@ HUB, OPERATOR_TOKEN = sys.argv[1:3]
 command = commander(HUB, OPERATOR_TOKEN)
 audit = auditor(*sys.argv[3:5])
 CONFLICT = "Somebody else has changed the same setting"
+
+
+class Site(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path == "/silent":
+            time.sleep(3)
+            return
+        self.send_response(401)
+        self.end_headers()
+        self.wfile.write(b"Please log in")
+
+    def log_message(self, *_):
+        pass
+
+
+class NameServer(socketserver.BaseRequestHandler):
+    """Answers every question with the address 192.0.2.7."""
+
+    def handle(self):
+        query, sender = self.request
+        question = query[12 : query.index(0, 12) + 5]
+        answer = struct.pack("!HHHIH", 0xC00C, 1, 1, 60, 4) + socket.inet_aton("192.0.2.7")
+        sender.sendto(query[:2] + struct.pack("!5H", 0x8180, 1, 1, 0, 0) + question + answer, self.client_address)
 
 
 def visit(page, path):
@@ -148,6 +177,116 @@ def canceled_message_is_not_scheduled_again(page):
     assert command("schedules")["schedules"] == []
 
 
+def new_monitor(page, subject):
+    visit(page, "?monitors")
+    click(page, "New monitor")
+    page.get_by_role("radio", name=subject).check()
+
+
+def add_condition(page, field, words, limit):
+    click(page, "Add a condition")
+    row = page.locator(".condition").last
+    choose(row, "Field", field)
+    choose(row, "Comparison", words)
+    row.get_by_label("Value").fill(limit)
+
+
+def spec_of(channel):
+    return command("monitors", match=channel)["monitors"][0]["spec"]
+
+
+def single_reading_leads_to_conditions_in_words(page):
+    command("publish", channel="pump", data='{"flow": "2,5 l/min", "errors": [], "seen": "2020-01-02T03:04:05Z"}')
+    visit(page, "?preview#pump")
+    expect(page.get_by_role("slider", name="Readings of pump")).to_have_attribute("aria-valuetext", re.compile("^2.5, "))
+    audit(page, "chart-of-one-reading")
+    page.get_by_role("link", name="Alert me when…").click()
+    page.get_by_role("textbox", name="Value").fill("9")
+    add_condition(page, "errors", "has a length above", "0")
+    add_condition(page, "seen", "is older than", "26")
+    expect(page.locator(".monitor-form")).to_contain_text("An age is a duration")
+    page.get_by_role("textbox", name="Value").last.fill("26h")
+    expect(page.locator(".verdicts .good")).to_contain_text(["flow is above 9", "errors has a length above 0"])
+    expect(page.locator(".verdicts .bad")).to_contain_text("Alerts when seen is older than 26h")
+    audit(page, "conditions")
+    click(page, "Add monitor")
+    expect(page.locator(".chart:visible .legend .limit")).to_have_count(1)
+    assert spec_of("pump")["expect"] == ["flow <= 9", "length(errors) <= 0", "age(seen) < 26h"]
+
+
+def saved_conditions_keep_their_spelling(page):
+    conditions = ["age(seen) <= 90m", "length() != 0", "note not contains 'out of paper'", "state == not ready"]
+    command("monitor", action="add", channel="printer", expect=conditions)
+    visit(page, "?monitors=printer")
+    click(page, "Edit")
+    page.get_by_role("radio", name="A job").check()
+    page.get_by_role("radio", name="A device").check()
+    expect(page.locator(".condition")).to_have_count(4)
+    page.get_by_role("textbox", name="Value").first.fill("2h")
+    click(page, "Save")
+    expect(page.locator(".monitor-form")).to_have_count(0)
+    assert spec_of("printer")["expect"] == ["age(seen) <= 2h", *conditions[1:]]
+
+
+def group_is_previewed_and_survives_a_change_of_kind(page):
+    for room, temp in ("attic", 41), ("cellar", 35), ("hall", 20), ("study", 21):
+        command("publish", channel=f"rooms.{room}", data=f'{{"temp": {temp}}}')
+    new_monitor(page, "A job")
+    page.get_by_role("textbox", name="Channel").fill("backups")
+    page.get_by_label("Time of day").fill("02:30")
+    page.get_by_role("radio", name="A group").check()
+    pick(page, "Devices", "rooms.*")
+    page.get_by_role("textbox", name="Value").fill("30")
+    page.get_by_role("radio", name="An address").check()
+    page.get_by_role("radio", name="A job").check()
+    expect(page.get_by_role("textbox", name="Channel")).to_have_value("backups")
+    expect(page.get_by_label("Time of day")).to_have_value("02:30")
+    page.get_by_role("radio", name="A group").check()
+    expect(page.get_by_role("textbox", name="Value")).to_have_value("30")
+    expect(page.locator(".monitor-form")).to_contain_text("Of 4 devices, 2 would alert.")
+    expect(page.locator(".verdicts .bad")).to_contain_text(["rooms.attic", "rooms.cellar"])
+    audit(page, "preview-of-group")
+
+
+def address_without_a_scheme_gets_advice(page):
+    site = serve(Site)
+    new_monitor(page, "An address")
+    page.get_by_role("textbox", name="Address").fill(site)
+    click(page, "Check now")
+    expect_outcome(page, "Choose how to check this address.")
+    audit(page, "address-without-scheme")
+    click(page, "A website: http://")
+    page.get_by_role("textbox", name="Address").fill(f"http://{site}/silent")
+    choose(page, "Timeout", "1")
+    click(page, "Check now")
+    expect(page.locator(".monitor-form")).to_contain_text("no answer within 1 second")
+    page.get_by_role("textbox", name="Address").fill(f"http://{site}")
+    choose(page, "Timeout", "60")
+    add_condition(page, "status", "is not", "2xx, 401")
+    add_condition(page, "body", "contains", "<b>Error")
+    click(page, "Check now")
+    expect(page.locator(".verdicts .good")).to_contain_text(["HTTP status is not 2xx or 401", "response text contains <b>Error"])
+    audit(page, "check-of-site")
+    click(page, "Add monitor")
+    row = page.locator(".monitor[open]")
+    click(row, "Edit")
+    expect(row.get_by_label("Timeout")).to_have_value("60")
+
+
+def dns_record_is_checked(page):
+    server = socketserver.UDPServer(("127.0.0.1", 0), NameServer)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    new_monitor(page, "An address")
+    page.get_by_role("textbox", name="Address").fill(f"dns://127.0.0.1:{server.server_address[1]}/example.org")
+    add_condition(page, "answers", "does not contain", "192.0.2.7")
+    click(page, "Check now")
+    expect(page.locator(".monitor-form")).to_contain_text("Answers: 192.0.2.7")
+    audit(page, "check-of-dns")
+    click(page, "Add monitor")
+    expect(page.locator(".monitor[open] .verdicts")).to_contain_text("the list of answers does not contain 192.0.2.7")
+    assert spec_of("dns.example-org")["expect"] == ["answers contains 192.0.2.7"]
+
+
 def monitor_keeps_its_new_condition(page):
     def stored():
         return command("monitors", match="freezer")["monitors"]
@@ -233,6 +372,11 @@ with sync_playwright() as playwright:
         unmuting_restores_the_level,
         errors_need_no_knowledge_of_commands,
         canceled_message_is_not_scheduled_again,
+        single_reading_leads_to_conditions_in_words,
+        saved_conditions_keep_their_spelling,
+        group_is_previewed_and_survives_a_change_of_kind,
+        address_without_a_scheme_gets_advice,
+        dns_record_is_checked,
     ):
         step(page)
         print("ok", step.__name__)

@@ -1,64 +1,47 @@
-// The conditions and options of monitors. Performs no I/O.
-//
-// The hub's conditions say what should hold. The web client always shows the opposite, the fault,
-// because people ask to be alerted when something is wrong.
+// The rules and the names of monitors. Performs no I/O.
 
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { ReadonlyState } from "./app.js" */
-/** @import { ConditionInfo, MonitorInfo } from "./protocol.js" */
+/** @import { MonitorInfo } from "./protocol.js" */
 
 import { kindOf } from "./names.js";
 import { findPerson, isOwnAccount } from "./people.js";
 
 /** @typedef {DeepReadonly<MonitorInfo>} Monitor */
 
-/** The words for a fault, by the operator of the condition that it violates. */
-export const FAULTS = new Map([
-  ["<=", "is above"],
-  [">=", "is below"],
-  ["<", "is at least"],
-  [">", "is at most"],
-  ["!=", "is"],
-  ["==", "is not"],
-  ["contains", "does not contain"],
-]);
-/** The names for the fields of a probe's reading. */
-export const PROBE_FIELDS = new Map([
-  ["ms", "response time in ms"],
-  ["status", "HTTP status"],
-  ["cert_days", "days left on the certificate"],
-  ["body", "response text"],
-]);
+/** The most devices that a dry run lists. */
+const MAX_PREVIEWED_DEVICES = 20;
 /** The keys of the alerts that a monitor opens apart from its conditions. */
-const ALERT_KEYS = ["heartbeat", "probe", "certificate"];
+const ALERT_KEYS = ["heartbeat", "probe", "certificate", "no-data"];
 
 /**
- * @param {string} field Empty for the whole payload.
- * @param {boolean} isProbe
+ * Returns the worst verdict of a monitor's conditions, or `undefined` if none has one.
+ * @param {Monitor} monitor
  */
-export const fieldName = (field, isProbe) =>
-  (isProbe && PROBE_FIELDS.get(field)) || field || "the value";
-
-/**
- * Describes the fault that violates a condition: "Warns when battery is below 15".
- * @param {DeepReadonly<ConditionInfo>} condition
- * @param {boolean} isProbe
- */
-export const describeCondition = ({ field = "", operator, limit, is_warning }, isProbe) =>
-  `${is_warning ? "Warns" : "Alerts"} when ${fieldName(field, isProbe)} ${FAULTS.get(operator)} ${limit}`;
-
-/** @param {string} text */
-function quote(text) {
-  if (/^-?\w([\w.-]*\w)?$/.test(text) && text !== "contains") return text;
-  return text.includes('"') ? `'${text}'` : `"${text}"`;
+export function toneOfFaults({ conditions = [] }) {
+  const faults = conditions.filter(({ holds }) => holds === false);
+  if (faults.length) return faults.every(({ is_warning }) => is_warning) ? "warn" : "bad";
+  return conditions.some(({ holds }) => holds) ? "good" : undefined;
 }
 
 /**
- * Returns a condition in the hub's syntax.
- * @param {{ field: string, operator: string, limit: string }} condition
+ * Counts the devices that a dry run lists because they are not up, worst first. If the list is cut
+ * off, its last count is partial.
+ * @param {Monitor} monitor The monitor of a pattern.
  */
-export const formatCondition = ({ field, operator, limit }) =>
-  `${field && quote(field)} ${operator} ${quote(limit)}`.trim();
+export function tallyDevices({ devices = [], device_count = 0 }) {
+  /** @type {("bad" | "warn" | "unknown")[]} */
+  const tones = devices.map((device) => {
+    const tone = toneOfFaults(device);
+    return tone === "bad" || tone === "warn" ? tone : "unknown";
+  });
+  const isCutOff = devices.length >= MAX_PREVIEWED_DEVICES && device_count > devices.length;
+  return [...Map.groupBy(tones, (tone) => tone)].map(([tone, { length }]) => ({
+    tone,
+    count: length,
+    isPartial: isCutOff && tone === tones.at(-1),
+  }));
+}
 
 /**
  * Returns a monitor's conditions without those of the patterns that cover it.
@@ -104,25 +87,6 @@ export function mayEdit(state, monitor) {
   if (isOwner(state, monitor)) return true;
   const hasPingUrl = kindOf(channel) !== "pattern";
   return state.isAdmin && (!hasPingUrl || !owner || Boolean(findPerson(state, owner)?.admin));
-}
-
-/**
- * Adds the scheme to a web address that lacks one.
- * @param {string} text
- */
-export const withScheme = (text) => (!text || text.includes("://") ? text : `https://${text}`);
-
-/**
- * Suggests a channel for the probe of an address: `web.shop-example-org`.
- * @param {string} address
- */
-export function channelForAddress(address) {
-  const host = URL.canParse(address) ? new URL(address).hostname : "";
-  const name = host
-    .replace(/^www\./, "")
-    .match(/\w+/g)
-    ?.join("-");
-  return name ? `${address.startsWith("http") ? "web" : "hosts"}.${name}` : "";
 }
 
 /**

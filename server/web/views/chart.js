@@ -8,7 +8,8 @@
 /** @import { Child } from "../lib/tree.js" */
 /** @import { Options } from "./controls.js" */
 
-import { FAULTS, fieldName, fieldOfAlert, mayEdit } from "../core/monitors.js";
+import { FAULTS, fieldName } from "../core/conditions.js";
+import { fieldOfAlert, mayEdit } from "../core/monitors.js";
 import { channelKey, monitorUrl } from "../core/names.js";
 import { linesOf, timeTicks, uptimeOf, valueTicks } from "../core/plot.js";
 import { mainField, Readings, toNumber } from "../core/readings.js";
@@ -60,14 +61,14 @@ function yOf(value, ticks) {
 }
 
 /**
- * Returns the numeric limits that a monitor has for a field.
+ * Returns the numeric limits that a monitor has for the value of a field, not for its length or age.
  * @param {Monitor | undefined} monitor
  * @param {string} field
  * @returns {Limit[]}
  */
 const limitsOf = (monitor, field) =>
   (monitor?.conditions ?? [])
-    .filter((it) => (it.field ?? "") === field && /[<>]/.test(it.operator))
+    .filter((it) => (it.field ?? "") === field && !it.function && /[<>]/.test(it.operator))
     .map(({ operator, limit, is_warning: isWarning = false }) => ({
       value: toNumber(limit),
       label: `${isWarning ? "Warns" : "Alerts"} when it ${FAULTS.get(operator)} ${limit}`,
@@ -155,7 +156,7 @@ export class Chart {
     const { series, oldestAt, hasOlder } = this.#readings;
     const alert = this.#subject;
     const fields = [...series.keys()];
-    const conditions = this.#monitor?.conditions ?? [];
+    const conditions = this.#monitor?.conditions?.filter((it) => !it.function) ?? [];
     const watched = [...conditions.filter((it) => it.holds === false), ...conditions]
       .map((it) => it.field ?? "")
       .find((it) => series.has(it));

@@ -202,11 +202,13 @@ export const select = (draft, field, label, options, props) =>
  * @param {Field} field
  * @param {string} name
  * @param {Options} options
+ * @param {(value: string) => void} [choose] Runs in place of the update of the draft.
  */
-export function segments(draft, field, name, options) {
+export function segments(draft, field, name, options, choose) {
   const choices = options.map(([value, text]) => {
     const onchange = () => {
-      draft[field] = value;
+      if (choose) choose(value);
+      else draft[field] = value;
     };
     const checked = draft[field] === value;
     return h("label", {}, h("input", { type: "radio", name, checked, onchange }), text);

@@ -203,7 +203,7 @@ fn open_form_does_not_overwrite_a_newer_change() {
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(program(AXE).get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 12);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 17);
 }
 
 #[test]

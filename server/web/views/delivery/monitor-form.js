@@ -1,27 +1,25 @@
-// The form that adds or edits a monitor, and says whom its alert would page.
+// The form that adds or edits a monitor.
 
-/** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
+/** @import { ViewContext } from "../../core/app.js" */
 /** @import { Monitor } from "../../core/monitors.js" */
 /** @import { MonitorArgs, MonitorReply, OncallReply } from "../../core/protocol.js" */
 /** @import { Options } from "../controls.js" */
-/** @import { ConditionDraft } from "./conditions.js" */
+/** @import { MonitorDraft, Subject } from "./monitor-draft.js" */
 
-import { changesToSave } from "../../core/edits.js";
 import {
   channelForAddress,
-  channelOfTopic,
-  formatCondition,
-  groupsOf,
-  ownConditions,
-  PROBE_FIELDS,
-  withScheme,
-} from "../../core/monitors.js";
+  fieldsOfAddress,
+  isWebAddress,
+  meaningsOf,
+  schemeOf,
+} from "../../core/addresses.js";
+import { suggestCondition } from "../../core/conditions.js";
+import { changesToSave } from "../../core/edits.js";
+import { channelOfTopic, groupsOf } from "../../core/monitors.js";
 import { kindOf } from "../../core/names.js";
-import { displayName } from "../../core/people.js";
-import { fieldsOf, latestValues, mainField } from "../../core/readings.js";
-import { localZone, parseSimpleCron, simpleCron } from "../../core/schedules.js";
+import { fieldsOf, isList, latestValues, mainField } from "../../core/readings.js";
 import { MAX_CONDITIONS } from "../../lib/constants.js";
-import { formatInterval, formatList, formatMoment, pluralize } from "../../lib/format.js";
+import { formatInterval, pluralize } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 import {
   bind,
@@ -32,7 +30,6 @@ import {
   inline,
   input,
   line,
-  renderWarnings,
   segments,
   select,
   soft,
@@ -42,11 +39,11 @@ import {
 } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { FieldError, freshness, Query, Task } from "../requests.js";
-import { conditionRow, lacksNumber, renderVerdicts, suggestCondition } from "./conditions.js";
-import { awaitedStep, describeRecipient, PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
+import { conditionRow, mistakeIn } from "./conditions.js";
+import { PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
+import { addressOf, argumentsOf, draftOf, nameOf, optionsOf, subjectOf } from "./monitor-draft.js";
+import { renderCoverage, renderPreview } from "./monitor-preview.js";
 import { Picker } from "./pickers.js";
-
-/** @typedef {"job" | "device" | "group" | "address"} Subject */
 
 /** @type {[Subject, string][]} */
 const SUBJECTS = [
@@ -55,6 +52,14 @@ const SUBJECTS = [
   ["group", "A group"],
   ["address", "An address"],
 ];
+/** What each meaning of an address without a scheme would check, by its scheme. */
+const MEANINGS = new Map([
+  ["http", "A website"],
+  ["https", "A website with TLS"],
+  ["tcp", "An open port"],
+  ["ping", "A host that answers ping"],
+]);
+const TIMEOUT_MINUTES = [1, 2, 5, 10, 20, 30, 60].map((seconds) => seconds / 60);
 const INTERVAL_MINUTES = [1, 5, 10, 15, 30, 60, 360, 720, 1440, 7 * 1440];
 const CHECK_MINUTES = [0.5, 1, 5, 15, 60, 1440];
 const GRACE_MINUTES = [1, 5, 15, 30, 60, 360, 1440];
@@ -64,115 +69,6 @@ const SAMPLE_SIZE = 200;
 /** The pause in typing after which the verdict is requested. The hub limits the rate of dry runs. */
 const VERDICT_DELAY_MS = 400;
 
-/**
- * Whether a name is more likely a web address, with or without its scheme, than a channel or a topic.
- * @param {string} text
- */
-const isWebAddress = (text) => /^www\.|^[^/]*[.:][^/]*\/|^[^/]+(\.com|\.org|:\d+)$/i.test(text);
-
-/**
- * @param {Monitor} monitor
- * @returns {Subject}
- */
-function subjectOf({ channel, kind, probe }) {
-  if (probe) return "address";
-  if (kindOf(channel) === "pattern") return "group";
-  return kind === "ping" ? "job" : "device";
-}
-
-/**
- * Returns the part of the draft that says when something is expected, and how long it may fail.
- * @param {Subject} subject
- * @param {Monitor} [saved]
- */
-function timingOf(subject, saved) {
-  const own = saved?.inherits_schedule ? undefined : saved;
-  const cron = own?.cron ?? "0 3 * * *";
-  const simple = parseSimpleCron(cron);
-  let mode = simple?.day ? "weekly" : "daily";
-  if (own?.every_s) mode = "every";
-  else if (!simple) mode = "cron";
-  else if (subject !== "job" && !own?.cron) mode = "never";
-  const isProbe = subject === "address";
-  return {
-    mode,
-    every: String(own?.every_s ?? (isProbe ? 60 : 3600)),
-    time: simple?.time ?? "03:00",
-    day: simple?.day ?? "1",
-    cron,
-    tz: own?.tz ?? localZone(),
-    grace: String(own && mode !== "never" ? own.grace_s : 3600),
-    delay: String(saved?.for_s ?? (isProbe && !saved ? 120 : 0)),
-  };
-}
-
-/**
- * Says what the hub would make of the latest reading, or of a check.
- * @param {MonitorReply} reply
- */
-function renderVerdict(reply) {
-  return h("div", {}, renderReading(reply), h("p", {}, renderWarnings(reply)));
-}
-
-/** @param {MonitorReply} reply */
-function renderReading({ monitor, reading, warnings = [] }) {
-  if (!reading) return soft("There is no reading to judge yet.");
-  const fields = fieldsOf(reading.data);
-  if (monitor.probe && fields.get("ok") !== "true") {
-    return status("bad", `The check failed. ${fields.get("error") ?? ""}`);
-  }
-  const faults = monitor.conditions?.filter(({ holds }) => holds === false) ?? [];
-  let outcome = faults.every((it) => it.is_warning) ? "would warn" : "would open an alert";
-  if (!faults.length) outcome = "would open no alert";
-  if (warnings.some(({ code }) => code === "no-effect")) outcome = "does not count";
-  if (monitor.conditions?.every(({ holds }) => holds === undefined)) outcome = "cannot be judged";
-  const source = reading.channel === monitor.channel ? "" : ` of ${reading.channel}`;
-  const details = [
-    fields.has("status") && ` with status ${fields.get("status")}`,
-    ` in ${fields.get("ms")} ms.`,
-    fields.has("cert_days") && ` Its certificate has ${fields.get("cert_days")} days left.`,
-  ];
-  const summary = monitor.probe
-    ? status("good", "It answered", ...details)
-    : `The latest reading${source}, from ${formatMoment(reading.at)}, ${outcome}.`;
-  return h(
-    "div",
-    {},
-    h("p", {}, summary),
-    renderVerdicts(monitor, " (no such value in this reading)"),
-  );
-}
-
-/**
- * Says whom an alert would page.
- * @param {ReadonlyState} state
- * @param {Query<OncallReply | null>} query
- */
-export function renderCoverage(state, { value, error }) {
-  if (error) return status("warn", `Coverage is unknown. ${error}`);
-  if (!value) return null;
-  const [policy] = value.policies;
-  if (!policy) return status("warn", "No policy covers this priority, so it would page nobody.");
-
-  const reached = policy.steps
-    .map(({ recipients }) => recipients.filter(({ obstacle }) => !obstacle))
-    .find((recipients) => recipients.length);
-  const follows = [
-    "Follows the policy ",
-    h("a", { href: "/?oncall" }, policy.name),
-    ", which would ",
-  ];
-  const end = awaitedStep(policy.steps)?.waits_until;
-  if (end) return status("warn", ...follows, `wait for quiet hours to end, ${formatMoment(end)}.`);
-  if (!reached) return status("warn", ...follows, "now page nobody.");
-  const names = reached.map((it) =>
-    it.person ? displayName(state, it.person) : describeRecipient(state, it),
-  );
-  const text = [...follows, `now page ${formatList(names)}.`];
-  if (!value.silenced_until) return h("span", {}, ...text);
-  return status("warn", `Silenced until ${formatMoment(value.silenced_until)}. `, ...text);
-}
-
 export class MonitorForm {
   #state;
   #actions;
@@ -180,11 +76,10 @@ export class MonitorForm {
   /** @type {MonitorArgs | undefined} The arguments that the form of a saved monitor starts with. */
   #opened;
   #draft;
-  /** @type {ConditionDraft[]} */
-  #conditions;
+  /** @type {Map<Subject, MonitorDraft>} The drafts that the user has left for another subject. */
+  #shelved = new Map();
   /** @type {{ field?: string } | undefined} The condition to suggest once the readings are known. */
   #suggestion;
-  #isInsecure;
   #isNested;
   /** @type {{ key: string, reply: MonitorReply } | undefined} The last check of an address. */
   #check;
@@ -215,42 +110,28 @@ export class MonitorForm {
     let subject = start ? "device" : "job";
     if (saved) subject = subjectOf(saved);
     else actions.channels.refresh();
-    this.#draft = {
-      subject,
-      channel: saved?.channel ?? start?.channel ?? "",
-      address: saved?.probe?.address ?? "",
-      headers: saved?.probe?.headers?.join("\n") ?? "",
-      priority: String(saved?.priority ?? 4),
-      ...timingOf(subject, saved),
-    };
-    this.#isInsecure = saved?.probe?.insecure ?? false;
-    this.#conditions = ownConditions(saved).map(({ field = "", operator, limit, is_warning }) => ({
-      level: is_warning ? "warn" : "expect",
-      ...{ field, operator, limit },
-    }));
+    this.#draft = draftOf(subject, saved);
+    this.#draft.channel ||= start?.channel ?? "";
     this.#suggestion = start;
     this.#isNested = saved && !start;
-    this.#opened = saved && this.#arguments();
-  }
-
-  get #address() {
-    return withScheme(this.#draft.address.trim());
-  }
-
-  /** The channel, pattern or MQTT topic, as the hub gets it. */
-  get #name() {
-    const { subject, channel } = this.#draft;
-    return channel.trim() || (subject === "address" ? channelForAddress(this.#address) : "");
+    this.#opened = saved && argumentsOf(this.#draft);
   }
 
   get #channel() {
-    return this.#saved || this.#draft.subject === "job" ? this.#name : channelOfTopic(this.#name);
+    const name = nameOf(this.#draft);
+    return this.#saved || this.#draft.subject === "job" ? name : channelOfTopic(name);
+  }
+
+  /** Advice on the first condition whose limit does not suit it, if any. */
+  get #mistake() {
+    const { subject, conditions } = this.#draft;
+    return conditions.map((draft) => mistakeIn(draft, subject === "address")).find(Boolean);
   }
 
   /** The arguments that a check of the address depends on. */
   get #checkKey() {
-    const { probe, header, insecure, expect, warn } = this.#arguments();
-    return JSON.stringify([probe, header, insecure, expect, warn]);
+    const { probe, header, insecure, timeout, expect, warn } = argumentsOf(this.#draft);
+    return JSON.stringify([probe, header, insecure, timeout, expect, warn]);
   }
 
   /** @param {(reply?: MonitorReply) => void} close */
@@ -285,18 +166,33 @@ export class MonitorForm {
     // The channel of a saved monitor is fixed, so only a job and a device can become each other.
     const subjects = this.#saved ? SUBJECTS.slice(0, 2) : SUBJECTS;
     if (!subjects.some(([subject]) => subject === draft.subject)) return null;
-    const onchange = () => {
-      this.#task.clear();
-      this.#conditions = [];
-      this.#suggestion = draft.subject === "job" || draft.subject === "address" ? undefined : {};
-      if (this.#saved && draft.mode !== "never") return;
-      Object.assign(draft, timingOf(draft.subject));
-      if (this.#saved) return;
-      if (isWebAddress(draft.channel)) draft.address = draft.channel;
-      draft.channel = "";
+    const choice = segments(draft, "subject", "What to watch", subjects, (subject) =>
+      this.#switchTo(/** @type {Subject} */ (subject)),
+    );
+    return line("Watch", h("div", {}, choice), hint(HINTS.monitor[draft.subject]));
+  }
+
+  /**
+   * Shelves the draft, and continues with that of another subject.
+   * @param {Subject} subject
+   */
+  #switchTo(subject) {
+    const left = this.#draft;
+    const shelved = this.#shelved.get(subject);
+    this.#shelved.delete(subject);
+    this.#shelved.set(left.subject, left);
+    this.#task.clear();
+    this.#suggestion = !shelved && (subject === "device" || subject === "group") ? {} : undefined;
+
+    const keepsSchedule = this.#saved && left.mode !== "never";
+    this.#draft = shelved ?? {
+      ...(keepsSchedule ? left : draftOf(subject)),
+      subject,
+      channel: this.#saved?.channel ?? "",
+      priority: left.priority,
+      conditions: [],
     };
-    const choice = h("div", { onchange }, segments(draft, "subject", "What to watch", subjects));
-    return line("Watch", choice, hint(HINTS.monitor[draft.subject]));
+    if (!this.#saved && isWebAddress(left.channel)) this.#draft.address ||= left.channel;
   }
 
   #renderLines() {
@@ -310,7 +206,7 @@ export class MonitorForm {
         : null,
     );
     const conditions = subject !== "job" && this.#renderConditions();
-    const hasDelay = subject === "job" || subject === "address" || this.#conditions.length > 0;
+    const hasDelay = subject === "job" || subject === "address" || draft.conditions.length > 0;
     const delays = durations(DELAY_MINUTES, draft.delay, (it) =>
       it ? `once a fault has lasted ${formatInterval(it)}` : "at the first fault",
     );
@@ -334,25 +230,49 @@ export class MonitorForm {
   }
 
   #renderAddress() {
+    const draft = this.#draft;
     const props = { required: true, size: 40, inputmode: "url", placeholder: "shop.example.org" };
+    const typed = draft.address.trim();
+    const meanings = meaningsOf(typed);
+    const address = addressOf(draft);
+    /** @param {string} meaning */
+    const choice = (meaning) => {
+      /** @param {Event} event */
+      const choose = ({ target }) => {
+        // The button disappears, and would take the focus with it.
+        /** @type {Element} */ (target).closest(".line")?.querySelector("input")?.focus();
+        draft.address = meaning;
+        this.#task.clear();
+      };
+      const scheme = schemeOf(meaning);
+      return button(`${MEANINGS.get(scheme)}: ${scheme}://`, choose);
+    };
+    let advice = schemeOf(address) === "dns" ? HINTS.monitor.dns : HINTS.monitor.schemes;
+    if (meanings.length > 1) advice = HINTS.monitor.ambiguous;
+    else if (address !== typed) advice = `${HINTS.monitor.assumed(address)} ${advice}`;
     return line(
       "Address",
-      input(this.#draft, "address", "Address", props),
-      hint(HINTS.monitor.schemes),
+      input(draft, "address", "Address", props),
+      hint(advice),
+      meanings.length > 1 && inline(...meanings.map(choice)),
+      !address && this.#task.render("address"),
     );
   }
 
   #renderAdvanced() {
+    const draft = this.#draft;
+    const { hasHeaders, hasCertificate } = optionsOf(draft);
+    if (!hasCertificate) return null;
     const onchange = () => {
-      this.#isInsecure = !this.#isInsecure;
+      draft.isInsecure = !draft.isInsecure;
     };
     const headers = h("textarea", {
-      ...bind(this.#draft, "headers"),
+      ...bind(draft, "headers"),
       placeholder: "Authorization: Bearer …",
       autocomplete: "off",
       spellcheck: "false",
     });
-    const insecure = h("input", { type: "checkbox", checked: this.#isInsecure, onchange });
+    const insecure = h("input", { type: "checkbox", checked: draft.isInsecure, onchange });
     const { headers: names, insecure: wasInsecure } = this.#saved?.probe ?? {};
     return line(
       null,
@@ -360,8 +280,8 @@ export class MonitorForm {
         "details",
         { open: Boolean(names?.length || wasInsecure) },
         h("summary", {}, "Advanced"),
-        h("label", { class: "labelled" }, "Headers", headers),
-        hint(HINTS.monitor.headers),
+        hasHeaders && h("label", { class: "labelled" }, "Headers", headers),
+        hasHeaders && hint(HINTS.monitor.headers),
         h("label", { class: "inline" }, insecure, "Accept any certificate"),
       ),
     );
@@ -372,7 +292,7 @@ export class MonitorForm {
     const error = this.#task.render("channel");
     if (draft.subject === "job" || draft.subject === "address") {
       const isJob = draft.subject === "job";
-      const placeholder = isJob ? "backups.db" : channelForAddress(this.#address) || "web.shop";
+      const placeholder = isJob ? "backups.db" : channelForAddress(addressOf(draft)) || "web.shop";
       const props = { required: isJob, size: 28, placeholder };
       return line(
         "Channel",
@@ -401,8 +321,8 @@ export class MonitorForm {
     const onChange = (values) => {
       draft.channel = values.at(-1) ?? "";
       this.#task.clear();
-      if (this.#conditions.every(({ limit }) => !limit)) {
-        this.#conditions = [];
+      if (draft.conditions.every(({ limit }) => !limit)) {
+        draft.conditions = [];
         this.#suggestion = {};
       }
       if (kindOf(this.#channel) === "pattern") draft.subject = "group";
@@ -422,7 +342,9 @@ export class MonitorForm {
     const channel = this.#channel;
     if (this.#draft.subject === "address") {
       const checked = fieldsOf(this.#check?.reply.reading?.data ?? "");
-      return new Map([...PROBE_FIELDS.keys()].map((field) => [field, checked.get(field) ?? ""]));
+      return new Map(
+        fieldsOfAddress(addressOf(this.#draft)).map((field) => [field, checked.get(field) ?? ""]),
+      );
     }
     if (!channel) return undefined;
     const { value } = this.#readings.follow([channel, freshness(this.#state)], async () => {
@@ -437,23 +359,26 @@ export class MonitorForm {
     const isProbe = this.#draft.subject === "address";
     const known = this.#followValues();
     const values = known ?? new Map();
-    const add = (field = mainField([...values.keys()]) ?? "") => {
-      this.#conditions.push({ level: "expect", ...suggestCondition(field, values.get(field)) });
+    const { conditions } = this.#draft;
+    const fields = [...values.keys()];
+    const scalars = fields.filter((field) => isProbe || !isList(values.get(field) ?? ""));
+    const add = (field = mainField(scalars) ?? fields[0] ?? "") => {
+      const suggested = suggestCondition(field, values.get(field) ?? "", isProbe);
+      conditions.push({ level: "expect", ...suggested });
     };
     if (this.#suggestion && known) {
       if (known.size || this.#suggestion.field !== undefined) add(this.#suggestion.field);
       this.#suggestion = undefined;
     }
-    const rows = this.#conditions.map((draft, index) =>
-      conditionRow(draft, { values, isProbe, remove: () => this.#conditions.splice(index, 1) }),
+    const rows = conditions.flatMap((draft, index) =>
+      conditionRow(draft, { values, isProbe, remove: () => conditions.splice(index, 1) }),
     );
     return line(
       "Conditions",
       ...rows,
-      rows.length < MAX_CONDITIONS && inline(button("Add a condition", () => add())),
-      this.#conditions.some(lacksNumber) && hint(status("bad", HINTS.monitor.number)),
+      conditions.length < MAX_CONDITIONS && inline(button("Add a condition", () => add())),
       isProbe && hint(HINTS.monitor.failedCheck),
-      this.#conditions.some(({ level }) => level === "warn") && hint(HINTS.monitor.warning),
+      conditions.some(({ level }) => level === "warn") && hint(HINTS.monitor.warning),
     );
   }
 
@@ -466,7 +391,18 @@ export class MonitorForm {
         draft.every,
         (it) => `Every ${formatInterval(it)}`,
       );
-      return line("Checked", select(draft, "every", "Interval", intervals));
+      const timeouts = durations(
+        TIMEOUT_MINUTES,
+        draft.timeout,
+        (seconds) => `waiting up to ${formatInterval(seconds)}`,
+      );
+      return line(
+        "Checked",
+        inline(
+          select(draft, "every", "Interval", intervals),
+          select(draft, "timeout", "Timeout", timeouts),
+        ),
+      );
     }
     /** @type {Options} */
     const modes = [
@@ -505,93 +441,56 @@ export class MonitorForm {
   #renderVerdict() {
     if (this.#draft.subject === "address") {
       const check = this.#check;
-      return check?.key === this.#checkKey && line("Right now", renderVerdict(check.reply));
+      return check?.key === this.#checkKey && line("Right now", renderPreview(check.reply));
     }
-    const args = this.#arguments();
-    const isComplete = args.channel && this.#conditions.some(({ limit }) => limit.trim());
+    const args = argumentsOf(this.#draft);
+    const isComplete = args.channel && this.#draft.conditions.some(({ limit }) => limit.trim());
     const { value, error } = this.#verdict.follow([args, freshness(this.#state)], async () => {
-      if (!isComplete || this.#conditions.some(lacksNumber)) return null;
+      if (!isComplete || this.#mistake) return null;
       await new Promise((resolve) => setTimeout(resolve, VERDICT_DELAY_MS));
-      const isCurrent = JSON.stringify(args) === JSON.stringify(this.#arguments());
+      const isCurrent = JSON.stringify(args) === JSON.stringify(argumentsOf(this.#draft));
       return isCurrent ? this.#actions.delivery.tryMonitor(args) : null;
     });
     if (error) return line("Right now", h("p", {}, status("bad", error)));
-    return value && line("Right now", renderVerdict(value));
-  }
-
-  /** @returns {MonitorArgs} */
-  #arguments() {
-    const { subject, mode, every, time, day, cron, tz, grace, delay, priority } = this.#draft;
-    /** @param {string} level */
-    const conditions = (level) =>
-      this.#conditions
-        .filter((it) => it.level === level && it.limit.trim())
-        .map((it) => {
-          // Spaces around a text that the reading must contain are part of it.
-          const limit = it.operator === "contains" ? it.limit : it.limit.trim();
-          return formatCondition({ ...it, field: it.field.trim(), limit });
-        });
-    const common = {
-      channel: this.#name,
-      priority,
-      for: `${delay}s`,
-      expect: conditions("expect"),
-      warn: conditions("warn"),
-    };
-    if (subject === "address") {
-      const header = this.#draft.headers.split("\n").flatMap((text) => text.trim() || []);
-      return {
-        ...common,
-        every: `${every}s`,
-        probe: this.#address,
-        header,
-        insecure: this.#isInsecure,
-      };
-    }
-    const expression = mode === "cron" ? cron : simpleCron(time, mode === "weekly" ? day : "*");
-    const schedule = mode === "every" ? { every: `${every}s` } : { cron: expression, tz };
-    return {
-      ...common,
-      kind: subject === "job" ? "ping" : "activity",
-      ...(mode !== "never" && { ...schedule, grace: `${grace}s` }),
-      exclude: this.#saved?.exclude?.slice(),
-    };
+    return value && line("Right now", renderPreview(value));
   }
 
   async #runCheck() {
-    if (this.#conditions.some(lacksNumber)) throw new Error(HINTS.monitor.number);
+    if (!addressOf(this.#draft))
+      throw new FieldError("address", "Choose how to check this address.");
+    if (this.#mistake) throw new Error(this.#mistake);
     const key = this.#checkKey;
     this.#check = undefined;
-    this.#check = { key, reply: await this.#actions.delivery.tryMonitor(this.#arguments()) };
+    this.#check = { key, reply: await this.#actions.delivery.tryMonitor(argumentsOf(this.#draft)) };
   }
 
   async #save() {
-    if (this.#conditions.some(lacksNumber)) throw new Error(HINTS.monitor.number);
+    if (this.#mistake) throw new Error(this.#mistake);
     const { delivery } = this.#actions;
-    const args = this.#arguments();
-    const { subject, mode } = this.#draft;
+    const args = argumentsOf(this.#draft);
+    const { subject, mode, conditions } = this.#draft;
+    const name = nameOf(this.#draft);
     if (!this.#saved) {
-      if (!this.#name) throw new FieldError("channel", "Choose what to watch.");
-      if (isWebAddress(this.#name) && !this.#readings.value?.values.size) {
+      if (!name) throw new FieldError("channel", "Choose what to watch.");
+      if (isWebAddress(name) && !this.#readings.value?.values.size) {
         const advice = this.#state.isAdmin ? HINTS.monitor.webAddress : HINTS.monitor.adminsOnly;
         throw new FieldError("channel", advice);
       }
-      const matches = await delivery.fetchMonitors(this.#name);
-      const names = [this.#name, this.#channel];
+      const matches = await delivery.fetchMonitors(name);
+      const names = [name, this.#channel];
       const taken = matches.find((it) => !it.pattern && names.includes(it.channel));
       if (taken)
         throw new FieldError("channel", `The channel ${taken.channel} already has a monitor.`);
     }
-    if (subject !== "address" && mode === "never" && !this.#conditions.length) {
+    if (subject !== "address" && mode === "never" && !conditions.length) {
       throw new Error("Add a condition, or choose how often a reading is expected.");
     }
     if (!this.#saved) return delivery.addMonitor(args);
 
-    const found = await delivery.fetchMonitor(this.#name);
-    const context = { state: this.#state, actions: this.#actions };
+    const found = await delivery.fetchMonitor(name);
     // Without a monitor of its own, a device is still listed under its pattern.
     const current =
-      found && !found.pattern ? new MonitorForm(context, () => {}, found).#arguments() : undefined;
+      found && !found.pattern ? argumentsOf(draftOf(subjectOf(found), found)) : undefined;
     const changes = changesToSave("monitor", { opened: this.#opened, wanted: args, current });
     if (changes.probe) {
       // For another host, the hub drops these unless they are given, but the form still shows them.
@@ -600,6 +499,6 @@ export class MonitorForm {
     }
     // A default grace period follows the interval, but the form still shows the old one.
     if (args.grace && (changes.every || changes.cron)) changes.grace ??= current?.grace;
-    return delivery.changeMonitor(this.#name, changes);
+    return delivery.changeMonitor(name, changes);
   }
 }

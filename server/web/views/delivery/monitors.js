@@ -6,8 +6,9 @@
 /** @import { DeepReadonly } from "../../lib/types.js" */
 /** @import { Page } from "./pane.js" */
 
+import { describeCondition } from "../../core/conditions.js";
 import { changesToSave } from "../../core/edits.js";
-import { describeCondition, hasOpened, isOwner, mayEdit } from "../../core/monitors.js";
+import { hasOpened, isOwner, mayEdit } from "../../core/monitors.js";
 import { alertUrl, channelKey, monitorUrl, previewUrl, urlOf } from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import {
@@ -42,7 +43,8 @@ import { freshness, Query, Task } from "../requests.js";
 import { headingOf } from "./alerts.js";
 import { renderVerdicts } from "./conditions.js";
 import { describePaging, describeSchedule } from "./descriptions.js";
-import { MonitorForm, renderCoverage } from "./monitor-form.js";
+import { MonitorForm } from "./monitor-form.js";
+import { renderCoverage } from "./monitor-preview.js";
 import { SilenceForm } from "./silences.js";
 
 /** Each row fetches its own runs. */
