@@ -165,6 +165,7 @@
  * @typedef {object} ConditionInfo
  * @property {string} condition
  * @property {string} [field]
+ * @property {string} [function]
  * @property {boolean} [holds]
  * @property {boolean} [is_warning]
  * @property {string} key
@@ -552,6 +553,7 @@
  * @property {string} [ping_key]
  * @property {string} [priority]
  * @property {string} [probe]
+ * @property {string} [timeout]
  * @property {string} [tz]
  * @property {Array<string>} [warn]
  */
@@ -628,7 +630,7 @@
  * @property {string} summary
  */
 
-/** @typedef {"active" | "silenced" | "quiet-hours" | "below-priority" | "nobody"} PagingStatus */
+/** @typedef {"active" | "silenced" | "quiet-hours" | "below-priority" | "notified" | "nobody"} PagingStatus */
 
 /**
  * @typedef {object} ParseReply
@@ -1667,6 +1669,7 @@
  * @property {string | number | boolean | readonly string[]} [probe]
  * @property {string | number | boolean | readonly string[]} [header]
  * @property {string | number | boolean | readonly string[]} [insecure]
+ * @property {string | number | boolean | readonly string[]} [timeout]
  * @property {string | number | boolean | readonly string[]} [every]
  * @property {string | number | boolean | readonly string[]} [cron]
  * @property {string | number | boolean | readonly string[]} [tz]

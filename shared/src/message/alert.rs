@@ -56,6 +56,8 @@ pub const PROBE_SIGNAL: &str = "probe";
 pub const RUN_ID: &str = "heartbeat-rid";
 /// The key of the alert that a monitor opens.
 pub const HEARTBEAT_KEY: &str = "heartbeat";
+/// The key of the alert for a monitor's conditions that get no usable values.
+pub const BLIND_KEY: &str = "no-data";
 
 /// The header that counts how many routes a message has passed through. It ends routing loops.
 pub const HOPS: &str = "hops";

@@ -406,6 +406,8 @@ pub enum PagingStatus {
     QuietHours,
     /// Its priority is at most 3, and only higher ones page.
     BelowPriority,
+    /// It notifies only once, and has done so.
+    Notified,
     /// Its escalation policy reaches nobody. The hub reports that to the admins.
     Nobody,
 }
@@ -413,7 +415,10 @@ pub enum PagingStatus {
 impl PagingStatus {
     /// Returns `true` if a page is planned.
     pub fn has_next_page(self) -> bool {
-        !matches!(self, PagingStatus::BelowPriority | PagingStatus::Nobody)
+        matches!(
+            self,
+            PagingStatus::Active | PagingStatus::Silenced | PagingStatus::QuietHours
+        )
     }
 }
 
@@ -667,7 +672,10 @@ pub struct ConditionInfo {
     /// The dotted path of the field. Absent if the condition is about the whole reading.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,
-    /// One of `==`, `!=`, `<`, `<=`, `>`, `>=` and `contains`.
+    /// `length` or `age`, if that is compared in place of the field's value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub function: Option<String>,
+    /// One of `==`, `!=`, `<`, `<=`, `>`, `>=`, `contains` and `not contains`.
     pub operator: String,
     /// The value that the field is compared with.
     pub limit: String,
@@ -676,7 +684,7 @@ pub struct ConditionInfo {
     pub is_warning: bool,
     /// The key of the condition's alert.
     pub key: String,
-    /// Whether the condition holds. Absent until a reading has a usable value.
+    /// Whether the condition holds. Absent while there is no usable value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holds: Option<bool>,
     /// The value that breaks the condition, cut to 64 bytes.
@@ -775,15 +783,15 @@ pub enum RunStatus {
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum MonitorState {
-    /// One of the monitor's alerts is unresolved, and it is no warning.
+    /// A fault has opened an alert, and has not ended. It is no warning.
     Down,
-    /// Only the alerts of warnings are unresolved.
+    /// Only warnings have such faults.
     Warning,
     /// A fault has not lasted long enough for its alert.
     Pending,
     /// A message is due, and the grace period has not ended.
     Late,
-    /// A condition has had no usable value, or the latest reading had none.
+    /// A condition has had no usable value, or its latest value was unusable.
     NoData,
     /// No message has arrived, and none is due yet.
     New,

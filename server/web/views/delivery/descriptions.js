@@ -151,6 +151,7 @@ export function describePaging(state, alert) {
     return `Silenced by ${displayName(state, silenced_by)} until ${formatDateTime(silenced_until)}`;
   }
   if (paging === "nobody") return "Pages nobody";
+  if (paging === "notified") return "It notifies only once";
   if (paging === "below-priority") return "Its priority is too low to page";
   if (paging === "quiet-hours") return `Held by quiet hours until ${formatDateTime(next_page_at)}`;
   return paging && `Next page at ${formatDateTime(next_page_at)}`;

@@ -30,6 +30,8 @@ fn fault_must_last_and_so_must_the_recovery(world: &World) {
     for keep in ["none", "1d"] {
         f.run(r#"monitor add freezer/temp expect="< -15" for=3m"#);
         f.run(&format!("create freezer.temp keep={keep}"));
+        // Otherwise the second alert would count as flapping.
+        world.fast_forward(hubbub_simulation::HOUR);
         for (reading, state) in [("-9", "pending"), ("-18", "up"), ("-10", "pending")] {
             f.reading(world, "freezer/temp", reading);
             world.fast_forward(2 * MINUTE);
@@ -91,7 +93,7 @@ fn one_bad_reading_notifies_once(world: &World) {
         world.advance(SECOND / 10);
     }
     world.set_database_fault(None);
-    world.advance(20 * SECOND);
+    world.advance(80 * SECOND);
     assert!(f.sent(&hook).starts_with(&expected));
     assert_eq!(f.monitor_state("door"), "up");
 }
@@ -103,7 +105,7 @@ fn unusable_readings_change_no_verdict_and_are_no_report(world: &World) {
     assert_eq!(f.monitor_state("typo"), "no-data");
     assert_eq!(
         f.monitor("typo")["problem"],
-        "Waiting for a value for batery > 15"
+        r#"No usable value for 'batery > 15': the reading is {"temp":3,"battery":80}"#
     );
 
     f.run(r#"monitor add cellar expect="< 5" every=10s grace=5s"#);
@@ -125,7 +127,7 @@ fn unusable_readings_change_no_verdict_and_are_no_report(world: &World) {
 
     // Without a schedule, silence is no fault.
     world.fast_forward(3 * hubbub_simulation::DAY);
-    assert_eq!(f.unresolved(), ["cellar heartbeat"]);
+    assert_eq!(f.unresolved(), ["cellar heartbeat", "typo no-data"]);
 }
 
 fn restart_neither_hides_a_fault_nor_pages_twice(world: &World) {
@@ -145,14 +147,20 @@ fn restart_neither_hides_a_fault_nor_pages_twice(world: &World) {
 fn will_is_a_reading_but_chat_is_not(world: &World) {
     let mut f = Fixture::with_accounts(world.hub());
     let mut ann = f.account("ann", "role=member");
-    ann.call("publish plug.status I plugged it in").ok();
-    let added = ann.call(r#"monitor add plug/status expect="== online""#);
-    assert!(added.json()["warning"].is_string());
-    ann.call("publish plug.status is it online?").ok();
+    let token = f.token("ann");
+    let mut chat = f.hub.client(Encoding::Json);
+    chat.call_json(json!({"op": "hello", "token": token, "client": "hubbub chat", "ids": true}))
+        .ok();
+    chat.call("publish plug.status I plugged it in").ok();
+    ann.call(r#"monitor add plug/status expect="== online""#)
+        .ok();
+    chat.call("publish plug.status is it online?").ok();
     world.advance(3 * SECOND);
     assert_eq!(f.monitor_state("plug.status"), "new");
+    // A script may use a person's login.
+    ann.call("publish plug.status online").ok();
+    assert_eq!(f.monitor_state("plug.status"), "up");
 
-    let token = f.token("ann");
     let connect = |f: &Fixture| {
         let plug = Connect {
             id: "plug",
@@ -223,7 +231,8 @@ fn alert_that_is_resolved_by_hand_reopens_with_the_next_bad_reading(world: &Worl
     f.reading(world, "fridge", "6");
     f.run("alert resolve fridge should-be-below-5");
     world.advance(3 * SECOND);
-    assert_eq!(f.monitor_state("fridge"), "no-data");
+    assert_eq!(f.monitor_state("fridge"), "down");
+    assert_eq!(f.unresolved(), NOTHING);
     f.reading(world, "fridge", "6");
     world.advance(2 * SECOND);
     assert_eq!(f.unresolved(), ["fridge should-be-below-5"]);
@@ -311,6 +320,11 @@ fn mistakes_are_refused(world: &World) {
         "a probe=http://shop.example.org every=5s",
         r#"a probe=http://shop.example.org expect="db == up""#,
         r#"a probe=tcp://shop.example.org:22 expect="status == 200""#,
+        r#"a probe=http://shop.example.org expect="status == ok""#,
+        r#"a probe=http://shop.example.org expect="body != Error""#,
+        r#"a probe=http://shop.example.org expect="ms contains 5""#,
+        r#"a probe=tcp://shop.example.org:22 warn="cert_days > 14""#,
+        r#"a probe=dns:example.org expect="answers == 192.0.2.7""#,
         "a.* probe=http://shop.example.org",
     ] {
         let reply = f.operator.call(&format!("monitor add {arguments}"));

@@ -127,7 +127,7 @@ fn new_limit_judges_a_device_with_the_account_of_a_person(world: &World) {
     f.login(&own_login).call("publish freezer 99").ok();
     f.run(r#"monitor add freezer expect="< 50""#);
     world.advance(5 * SECOND);
-    assert_eq!(f.unresolved(), NOTHING);
+    assert_eq!(f.unresolved(), ["freezer should-be-below-50"]);
 }
 
 fn job_counts_messages_only_on_request(world: &World) {

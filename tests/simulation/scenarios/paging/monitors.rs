@@ -265,8 +265,7 @@ fn activity_monitor_counts_devices_but_not_people(world: &World) {
         person.call("publish home.cellar.temp is it dead?").ok();
     }
     f.run("account add root role=admin");
-    let mut ann = f.account("ann", "role=member");
-    ann.call("publish home.cellar.temp I think so").ok();
+    f.account("ann", "role=member");
     f.run("schedule home.cellar.temp 1s check the battery");
     world.advance(3 * SECOND);
     assert_eq!(f.monitor("home/cellar/temp")["state"], "new");

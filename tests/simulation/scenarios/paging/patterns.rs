@@ -29,7 +29,7 @@ fn conditions_apply_to_the_devices_that_send_their_field(world: &World) {
 
     f.reading(world, "z2m/lamp", r#"{"state":"ON"}"#);
     beta.reading(world, "z2m/sink", r#"{"leak":false}"#);
-    assert_eq!(f.monitor_state("z2m.lamp"), "up");
+    assert!(f.monitor("z2m.lamp").is_null());
     assert_eq!(f.monitor_state("z2m.*"), "no-data");
 
     beta.reading(world, "z2m/sink", r#"{"leak":true,"battery":90}"#);
@@ -47,19 +47,19 @@ fn conditions_apply_to_the_devices_that_send_their_field(world: &World) {
     };
     assert_eq!(
         (&row["state"], &row["device_count"]),
-        (&json!("down"), &json!(3))
+        (&json!("down"), &json!(2))
     );
     let devices = row["devices"].as_array().unwrap().iter();
     let names: Vec<_> = devices.map(|device| text(&device["channel"])).collect();
     assert_eq!(names, ["z2m.sink", "z2m.durable"]);
-    assert_eq!(f.monitor("z2m/+")["devices"].as_array().unwrap().len(), 3);
+    assert_eq!(f.monitor("z2m/+")["devices"].as_array().unwrap().len(), 2);
 
     // An alert does not make the readings of a device commits.
     let durable = "SELECT name FROM channel WHERE is_durable AND name LIKE 'z2m%'";
     assert_eq!(world.sql(durable), ["z2m.durable"]);
 
     world.advance(22 * SECOND);
-    assert_eq!(f.unresolved().len(), 5);
+    assert_eq!(f.unresolved().len(), 4);
     f.run("monitor delete z2m/+");
     world.advance(2 * SECOND);
     assert_eq!(f.unresolved(), NOTHING);
@@ -224,6 +224,12 @@ fn pattern_starts_from_the_latest_readings(world: &World) {
     }
     f.reading(world, "z2m/lamp", r#"{"state":"ON"}"#);
     world.advance(3 * SECOND);
+    let preview = f.run(&format!("{ZIGBEE} exclude=z2m/gone dry_run=on"));
+    let devices = preview["monitor"]["devices"].as_array().unwrap().iter();
+    let names = Vec::from_iter(devices.map(|device| text(&device["channel"])));
+    assert_eq!(names, ["z2m.low", "z2m.wet"]);
+    assert_eq!(preview["monitor"]["state"], "pending");
+
     let added = f.run(&format!("{ZIGBEE} every=1d"));
     assert_eq!(added["monitor"]["device_count"], 3);
     world.advance(SECOND);

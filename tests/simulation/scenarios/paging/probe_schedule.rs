@@ -67,8 +67,9 @@ fn checks_that_the_hub_cannot_make_share_one_alert(world: &World) {
     }
     world.advance(20 * SECOND);
     assert_eq!(unchecked_alerts(&mut f), 0);
-    world.advance(2 * MINUTE);
+    world.advance(7 * MINUTE);
     assert_eq!(unchecked_alerts(&mut f), 1);
+    assert_eq!(f.monitor_state("shop"), "late");
     assert_eq!(f.unresolved(), NOTHING);
     assert_eq!(f.run("history shop")["messages"], serde_json::json!([]));
 

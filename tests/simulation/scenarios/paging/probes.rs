@@ -98,10 +98,11 @@ fn missing_field_is_never_up(world: &World) {
         r#"for=0s expect="body.db == up and ms < 900""#,
     );
     world.advance(SECOND);
-    assert_eq!(f.monitor_state("api"), "no-data");
-    assert_eq!(f.unresolved(), NOTHING);
+    assert_eq!(f.run("history api")["messages"][0]["data"]["ok"], false);
+    let problem = "The answer has no usable value for 'body.db == up'";
+    assert_eq!(f.monitor("api")["problem"], problem);
     world.advance(6 * MINUTE);
-    assert_eq!(f.unresolved(), ["api heartbeat"]);
+    assert_eq!(f.unresolved(), ["api probe"]);
 }
 
 fn writers_cannot_forge_a_check_or_read_the_body(world: &World) {

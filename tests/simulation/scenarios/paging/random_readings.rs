@@ -1,23 +1,24 @@
-//! Random readings on three servers that crash, compared with a model. Set `HUBBUB_SEEDS` to run more.
+//! Random readings: good, bad, unusable and partial ones. Set `HUBBUB_SEEDS` to run more.
 //!
-//! Time passes in slots of 20 s. A reading arrives at the start of a slot, and each rule's `for` is
-//! an odd multiple of 10 s, so that a delay of a few seconds changes no outcome. A reading that a
-//! crash may lose is repeated on another server, as an MQTT client does without an acknowledgment.
+//! On three servers that crash, the alerts are compared with a model. Time passes in slots of 45 s,
+//! and a reading arrives at the start of one. No tolerance or recovery ends within 15 s of that, so a
+//! delay of a few seconds changes no outcome. A reading that a crash may lose is repeated on another
+//! server, as an MQTT client does without an acknowledgment.
 
 use crate::fixture::Fixture;
 use hubbub_shared::clock;
-use hubbub_simulation::{SECOND, World, seeds};
+use hubbub_simulation::{MINUTE, SECOND, World, seeds};
 use hubbub_tests::{Backend, Encoding};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const SERVERS: [&str; 3] = ["alpha", "beta", "gamma"];
 const DEVICES: [&str; 3] = ["home.a", "home.b", "home.durable"];
-const SLOT_S: u32 = 20;
-const SLOTS: u32 = 40;
+const SLOT_S: u32 = 45;
+const SLOTS: u32 = 30;
 /// Each field must be below 5. It comes with its `for` in seconds, and the monitor that has the rule.
 const RULES: [(&str, u32, &str); 3] =
-    [("x", 0, "home.*"), ("y", 30, "home.>"), ("z", 50, "home.a")];
+    [("x", 0, "home.*"), ("y", 30, "home.>"), ("z", 60, "home.a")];
 
 #[test]
 #[ignore = "slow system test"]
@@ -40,22 +41,40 @@ fn postgres() {
 struct Model {
     is_bad: bool,
     since_s: u32,
+    /// The bad time less the good time before `since_s`.
+    bad_s: u32,
+    recovery_s: u32,
     is_open: bool,
     alerts: u32,
 }
 
 impl Model {
-    fn read(&mut self, is_bad: bool, now_s: u32) {
-        if is_bad != self.is_bad {
-            self.is_bad = is_bad;
-            self.since_s = now_s;
+    fn read(&mut self, is_bad: bool, for_s: u32, now_s: u32) {
+        if is_bad == self.is_bad {
+            return;
         }
+        let elapsed_s = now_s - self.since_s;
+        self.bad_s = if self.is_bad {
+            for_s.min(self.bad_s + elapsed_s)
+        } else {
+            self.bad_s.saturating_sub(elapsed_s)
+        };
+        self.is_bad = is_bad;
+        self.since_s = now_s;
     }
 
     fn advance(&mut self, for_s: u32, now_s: u32) {
-        if self.is_bad != self.is_open && now_s - self.since_s >= for_s {
-            self.is_open = self.is_bad;
-            self.alerts += u32::from(self.is_open);
+        let elapsed_s = now_s - self.since_s;
+        if self.is_bad && !self.is_open && self.bad_s + elapsed_s >= for_s {
+            self.is_open = true;
+            self.recovery_s = match self.alerts {
+                0 => for_s,
+                _ => (2 * self.recovery_s).max(60),
+            };
+            self.alerts += 1;
+        } else if !self.is_bad && self.is_open && elapsed_s >= self.recovery_s {
+            self.is_open = false;
+            self.bad_s = 0;
         }
     }
 }
@@ -81,7 +100,7 @@ fn run(world: &World) {
                 && (monitor == device || monitor.ends_with(['*', '>']))
             {
                 let model = models.entry((device, field, for_s)).or_default();
-                model.read(value >= 5, now_s);
+                model.read(value >= 5, for_s, now_s);
             }
         }
 
@@ -137,9 +156,90 @@ fn random_reading() -> Value {
     for (field, ..) in RULES {
         match fastrand::u32(..6) {
             0 => {}
-            1 => reading[field] = "unavailable".into(),
+            1 => reading[field] = [json!("unavailable"), Value::Null][fastrand::usize(..2)].clone(),
             _ => reading[field] = fastrand::u64(..10).into(),
         }
     }
     reading
+}
+
+/// Sets the clock forward or back, now and then. Returns `true` if it went forward.
+fn step_clock_at_times(world: &World) -> bool {
+    let steps_s = [-7200, -90, 90, 7200];
+    let Some(step_s) = steps_s.get(fastrand::usize(..12 * steps_s.len())) else {
+        return false;
+    };
+    world.jump_clock(*step_s);
+    *step_s > 0
+}
+
+#[test]
+fn monitor_is_up_only_with_fresh_good_values() {
+    const EVERY_S: u32 = 60;
+    const PAUSE_S: u32 = 25;
+    let run = |world: &World| {
+        let mut f = Fixture::start(world.hub());
+        f.run(r#"monitor add fridge expect="x < 9 and y < 9" every=1m grace=10s"#);
+        // The latest value of each field, and the time until which it is fresh.
+        let mut latest = BTreeMap::<&str, (Value, u32)>::new();
+        let mut ups = 0;
+        for now_s in (0..120).map(|round| round * PAUSE_S) {
+            let reading = random_reading();
+            f.reading(world, "fridge", &reading.to_string());
+            for field in ["x", "y"] {
+                if let Some(value) = reading.get(field) {
+                    latest.insert(field, (value.clone(), now_s + EVERY_S));
+                }
+            }
+            // A step forward is an outage, which excuses a report while the device reconnects.
+            if step_clock_at_times(world) {
+                for (_, fresh_until_s) in latest.values_mut() {
+                    *fresh_until_s = now_s + 120 + 2 * EVERY_S;
+                }
+            }
+            world.advance(PAUSE_S * SECOND - SECOND / 2);
+
+            if f.monitor_state("fridge") == "up" {
+                ups += 1;
+                let is_good = |(value, fresh_until_s): &(Value, u32)| {
+                    value.as_u64().is_some_and(|value| value < 9)
+                        && now_s + PAUSE_S <= *fresh_until_s
+                };
+                let good = latest.values().filter(|value| is_good(value));
+                assert_eq!(good.count(), 2, "at {now_s} s: {latest:?}");
+            }
+        }
+        ups
+    };
+    let ups = seeds(3).map(|seed| World::run(Backend::Sqlite, seed, run));
+    assert!(ups.sum::<u32>() > 0);
+}
+
+#[test]
+fn fault_that_hovers_for_hours_pages_a_few_times() {
+    let run = |world: &World| {
+        let mut f = Fixture::start(world.hub());
+        let hook = f.pager("fridge", "hook", "");
+        let for_s = fastrand::u32(..90);
+        f.run(&format!(
+            r#"monitor add fridge expect="x < 5" for={for_s}s"#
+        ));
+        let mut pages = 0;
+        // The fault returns within 20 minutes.
+        for round in 0..80 {
+            let reading = match round % 10 {
+                0 => json!({"x": 6}),
+                _ => random_reading(),
+            };
+            f.reading(world, "fridge", &reading.to_string());
+            step_clock_at_times(world);
+            world.fast_forward(2 * MINUTE);
+            let sent = f.sent(&hook).into_iter();
+            pages += sent.filter(|page| page.starts_with("alert.opened")).count();
+        }
+        assert!((1..=7).contains(&pages), "{pages} pages with for={for_s}s");
+    };
+    for seed in seeds(2) {
+        World::run(Backend::Sqlite, seed, run);
+    }
 }

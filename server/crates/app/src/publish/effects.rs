@@ -383,6 +383,7 @@ impl BatchEffects {
             monitors::record::messages(
                 transaction,
                 &self.context.monitors,
+                &self.context.delivery.liveness,
                 channel,
                 self.source,
                 messages,

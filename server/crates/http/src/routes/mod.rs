@@ -13,6 +13,7 @@ pub(crate) mod metrics;
 pub(crate) mod openapi;
 mod ping;
 mod push;
+mod readings;
 mod redirect;
 mod sso;
 pub(crate) mod websocket;
@@ -647,13 +648,17 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &mut RequestBody,
     ) -> Result<Result<Response, ProtocolError>, HttpError> {
-        let mut file = None;
+        let (mut file, mut reading) = (None, None);
         if publication.filename.is_some() {
+            reading = Box::pin(self.peek_reading(&publication, body)).await?;
             file = Some(Box::pin(self.store_attachment(&publication, request, body)).await?);
         }
         let checksum = file.as_ref().map(|file| file.checksum);
         let identity = identify_publication(request, &publication, checksum);
-        self.publish_with_file(publication, file, identity).await
+        let Some(reading) = reading else {
+            return self.publish_with_file(publication, file, identity).await;
+        };
+        Box::pin(self.publish_reading(publication, file, identity, &reading)).await
     }
 
     /// Like [`HttpSession::publish`], once any file has been stored.

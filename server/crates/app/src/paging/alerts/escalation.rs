@@ -79,6 +79,8 @@ struct Plan {
     timer_at: Option<Timestamp>,
     /// Whether somebody would be paged if the priority were higher.
     is_below_priority: bool,
+    /// Whether an alert that [notifies once](Alert::notifies_once) has done so.
+    has_notified: bool,
 }
 
 impl Plan {
@@ -99,6 +101,7 @@ impl Plan {
     fn status(&self, alert: &Alert, now: Timestamp) -> (PagingStatus, Timestamp) {
         let status = match self.page {
             Some(page) => return page,
+            None if self.has_notified => PagingStatus::Notified,
             None if self.is_below_priority && alert.priority < MUST_PAGE_PRIORITY => {
                 PagingStatus::BelowPriority
             }
@@ -396,6 +399,9 @@ impl<'a> Pager<'a> {
             if is_waiting || paged_destinations(&steps).next().is_none() {
                 alert.paused_after_ms = Some(reached_ms);
             }
+            if alert.notifies_once() {
+                keep_first_pages(&mut steps);
+            }
             for step in &steps {
                 for reach in &step.reaches {
                     self.page_recipient(alert, policy, step, reach, &mut round)?;
@@ -559,7 +565,9 @@ impl<'a> Pager<'a> {
             }
             // An address that was paged early keeps getting repeats, even if the step before it
             // becomes reachable again.
-            if let Some(pages) = round.pages.get_mut(fingerprint)
+            if alert.notifies_once() {
+                round.plan.has_notified |= round.pages.contains_key(fingerprint);
+            } else if let Some(pages) = round.pages.get_mut(fingerprint)
                 && (due_at <= now || pages.last_step >= delay_s)
             {
                 if next_repeat_at(policy, pages) <= now {
@@ -802,6 +810,23 @@ fn is_waiting(steps: &[StepCoverage<'_>], elapsed_ms: i64) -> bool {
     let mut started = steps.iter().filter(|step| step.has_started(elapsed_ms));
     started.clone().any(|step| step.waits_until.is_some())
         && !started.any(StepCoverage::reaches_anybody)
+}
+
+/// Removes the steps and the contact methods that would follow the first pages.
+fn keep_first_pages(steps: &mut Vec<StepCoverage<'_>>) {
+    let starts = steps.iter().flat_map(|step| {
+        let methods = step.reaches.iter().flat_map(|reach| &reach.methods);
+        methods.map(|(_, delay_s)| step.starts_s + delay_s)
+    });
+    let Some(first_s) = starts.min() else {
+        return;
+    };
+    steps.retain(|step| step.starts_s <= first_s);
+    for step in steps {
+        for reach in &mut step.reaches {
+            (reach.methods).retain(|(_, delay_s)| step.starts_s + delay_s == first_s);
+        }
+    }
 }
 
 /// Returns when a policy repeats the `pages` of an address.

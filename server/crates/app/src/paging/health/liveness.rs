@@ -10,11 +10,11 @@
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::receipts;
 use crate::paging::{alerts, monitors};
-use hubbub_shared::Timestamp;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, HubLock, Sql, SqlExt, Transaction};
 use parking_lot::Mutex;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often a server must call [`Liveness::renew`].
 pub(crate) const STAMP_INTERVAL: Duration = Duration::from_secs(2);
@@ -35,6 +35,8 @@ const MAX_OUTAGES: usize = 100;
 pub(crate) struct Liveness {
     /// From the stored stamp to the latest one in memory. It is obsolete once another is stored.
     unwritten: Mutex<Option<Range<Timestamp>>>,
+    /// This server's latest stamp, on the database's clock and on the monotonic one.
+    latest_tick: Mutex<Option<(Timestamp, Instant)>>,
 }
 
 impl Liveness {
@@ -56,7 +58,27 @@ impl Liveness {
             return self.stamp(sql.lock_hub()?, false).map(drop);
         }
         *self.unwritten.lock() = Some(stored..now);
+        *self.latest_tick.lock() = Some((now, clock::now()));
         Ok(())
+    }
+
+    /// Returns the database time. If the clock has just been set, this first corrects the stored
+    /// times, so that they can be compared with it.
+    pub(crate) fn now(&self, sql: &mut dyn HubLock) -> Result<Timestamp, Error> {
+        let now = hubbub_store::now(sql)?;
+        if self.drift_ms(Timestamp::EPOCH, now).abs() > MAX_GAP_MS {
+            return self.stamp(sql, false);
+        }
+        Ok(now)
+    }
+
+    /// Returns how much more time has passed on the database's clock than on the monotonic one since
+    /// this server's latest stamp. The former counts only from `earliest`.
+    fn drift_ms(&self, earliest: Timestamp, now: Timestamp) -> i64 {
+        let Some((stamped_at, instant)) = *self.latest_tick.lock() else {
+            return 0;
+        };
+        now.ms_since(stamped_at.max(earliest)) - clock::since(instant).as_millis() as i64
     }
 
     /// Stores a stamp. Returns the database time.
@@ -70,6 +92,12 @@ impl Liveness {
         // A clock that is set back must not revive a silence that has ended.
         if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now])? > 0 {
             destinations::bump_version(sql, &[])?;
+        }
+        // A peer's stamp after a step shows that the peer has accounted for it.
+        let drift_ms = self.drift_ms(alive_at, now);
+        *self.latest_tick.lock() = Some((now, clock::now()));
+        if drift_ms > MAX_GAP_MS {
+            monitors::clock_step::shift(sql, drift_ms)?;
         }
         let step_ms = alive_at.ms_since(now);
         if step_ms > MAX_GAP_MS {
@@ -147,6 +175,7 @@ pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<Timestamp>>, Error>
 /// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts,
 /// monitors and receipts due now, so that their handlers reschedule them.
 fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Error> {
+    monitors::clock_step::shift(sql, -step_ms)?;
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";
     sql.execute(unpaged, &[&step_ms])?;

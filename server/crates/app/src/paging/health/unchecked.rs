@@ -1,7 +1,10 @@
 //! The probes that this server cannot check through a fault of its own. They share one alert.
 
+use super::problems::UNCHECKED_PROBES;
 use crate::paging::monitors::definition::MonitorDefinition;
 use hubbub_shared::clock;
+use hubbub_shared::names::HUB_ALERTS;
+use hubbub_store::{Error, Sql, SqlExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -53,4 +56,11 @@ impl UncheckedProbes {
         probes.retain(|_, probe| clock::since(probe.since) >= TOLERATED_TIME);
         probes.into_iter().collect()
     }
+}
+
+/// Returns `true` if any server's alert about its unchecked probes is unresolved.
+pub(crate) fn is_reported(sql: &mut dyn Sql) -> Result<bool, Error> {
+    let select = "SELECT EXISTS (
+        SELECT 1 FROM alert WHERE channel = $1 AND key LIKE $2 AND resolved_ms IS NULL)";
+    sql.query_one(select, &[&HUB_ALERTS, &format!("{UNCHECKED_PROBES}@%")])
 }

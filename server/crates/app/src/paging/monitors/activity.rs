@@ -4,18 +4,20 @@
 //! background, for all monitors together. They are saved at once when a verdict changes, and before
 //! a deadline is judged.
 
+use super::reading::Reading;
 use super::readings::{Arrival, Readings};
 use super::record::{self, Source};
-use crate::context::{Result, Server};
+use crate::context::{Caller, Result, Server};
 use crate::paging::delivery::Wakeups;
 use crate::paging::state::LastReading;
 use futures::channel::oneshot;
-use hubbub_broker::{Item, TurnContext};
+use hubbub_broker::{Item, Now, TurnContext};
 use hubbub_net::rt;
 use hubbub_shared::clock;
+use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::limits::MAX_MONITORS;
+use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_READING_JSON_BYTES};
 use hubbub_store::Urgency;
 use std::collections::BTreeMap;
 use std::mem;
@@ -61,11 +63,13 @@ async fn save(server: &Server, unsaved: &mut Unsaved) -> Result<()> {
         let batch = BTreeMap::from_iter(first.map(|(name, it)| (name.to_string(), it.clone())));
         let count = batch.len();
         let cache = server.effects.monitors.clone();
+        let delivery = server.delivery.clone();
         let write = server.store.transact_without_fsync(move |sql| {
             // Otherwise a full disk would make every device look dead.
             sql.set_urgency(Urgency::Critical)?;
             let mut wakeups = Wakeups::default();
-            record::readings(sql.lock_hub()?, &cache, &batch, &mut wakeups)?;
+            let sql = sql.lock_hub()?;
+            record::readings(sql, &cache, &delivery.liveness, &batch, &mut wakeups)?;
             Ok(wakeups)
         });
         server.delivery.wake(write.await?);
@@ -86,8 +90,44 @@ impl Server {
         first_id: MessageId,
         turn: &mut TurnContext,
     ) {
-        let mut items = items.iter().filter(|it| source.is_reading(it)).peekable();
-        if items.peek().is_none() {
+        let items = items.iter().filter(|item| source.is_reading(item));
+        let payloads = items.map(|item| (item.payload, false));
+        self.record_payloads(channel, source, payloads, first_id, turn);
+    }
+
+    /// Returns `true` if a monitor may judge the messages of a channel.
+    pub fn is_monitored(&self, channel: &str, now: Now) -> bool {
+        let channel = self.broker.channels.open(channel, now);
+        channel.is_ok_and(|channel| channel.is_monitored())
+    }
+
+    /// Judges the body of a message that has been published as a file. Of a body that exceeds
+    /// [`MAX_READING_JSON_BYTES`], `start` needs only one byte more than that.
+    pub fn record_file(
+        &self,
+        caller: &Caller,
+        channel: &str,
+        start: &[u8],
+        turn: &mut TurnContext,
+    ) {
+        let id = self.broker.channels.history.next_id(turn.now.wall, 1);
+        let source = self.source_of(caller);
+        let payload = (Payload::Bytes(start), start.len() > MAX_READING_JSON_BYTES);
+        let payloads = (source != Source::Other).then_some(payload);
+        self.record_payloads(&channel.into(), source, payloads.into_iter(), id, turn);
+    }
+
+    /// Judges `payloads`, each of which comes with whether it is only the start of its reading.
+    fn record_payloads<'a>(
+        &self,
+        channel: &Arc<str>,
+        source: Source,
+        payloads: impl Iterator<Item = (Payload<'a>, bool)>,
+        first_id: MessageId,
+        turn: &mut TurnContext,
+    ) {
+        let mut payloads = payloads.peekable();
+        if payloads.peek().is_none() {
             return;
         }
         let definitions = self.effects.monitors.get(channel);
@@ -108,15 +148,16 @@ impl Server {
             readings.alive_at = Some(last.at);
         }
         if conditions.is_empty() {
-            readings.has_payload |= items.any(|item| !item.payload.is_empty());
+            readings.has_payload |= payloads.any(|(payload, _)| !payload.is_empty());
         } else {
             let at = Arrival {
                 instant: last.at,
                 hlc: first_id.hlc,
             };
-            for item in items {
-                let text = item.payload.to_text();
-                let faults = readings.judge(&conditions, &text, at);
+            for (payload, is_cut) in payloads {
+                let mut reading = Reading::published(payload);
+                reading.is_cut = is_cut;
+                let faults = readings.judge(&conditions, &reading, at);
                 last.faults = last.faults.max(faults);
             }
             turn.charge_elapsed();

@@ -7,7 +7,8 @@ use super::db::{self, MonitorRow};
 use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
 use super::list::Describer;
 use super::monitor::{Monitor, State};
-use super::preview::{Preview, judge_devices};
+use super::patterns::PatternMonitors;
+use super::preview::{DevicePreviews, Preview, device_names};
 use super::{changes, faults, options, state};
 use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
@@ -31,6 +32,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::spec::{MonitorSpec, Spec};
 use hubbub_store::messages::channels;
 use hubbub_store::{HubLock, Sql};
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -144,14 +146,12 @@ impl Request {
             return MonitorRow { definition, state };
         };
         definition.created_at = old.created_at;
-        if old.source != definition.source || old.conditions().ne(definition.conditions()) {
-            state.verdicts.unusable = None;
-        }
         // The checks of another address say nothing about this one. An alert awaits its first check.
         let [old_address, address] =
             [&old, &definition].map(|it| it.source.probe().map(Probe::address));
         if old_address != address {
             state.verdicts.rules.retain(|_, rule| rule.is_open);
+            state.verdicts.blind.clear();
         }
         MonitorRow { definition, state }
     }
@@ -297,6 +297,12 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
     } else {
         Preview::latest(call, definition, &definition.channel).await?
     };
+    let mut devices = None;
+    if definition.source.is_pattern() && definition.has_conditions() {
+        let is_new = request.existing.is_none();
+        let names = device_names(call, &definition.channel, is_new).await?;
+        devices = Some(DevicePreviews::latest(call, definition, &names).await?);
+    }
 
     let read = call.query(move |sql, call| {
         let now = hubbub_store::now(sql)?;
@@ -325,15 +331,41 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let mut reply = reply(sql, call, monitor, summary, preview.as_ref())?;
         reply.created = request.existing.is_none();
         reply.feedback.warn(effects);
+        if let Some(devices) = &devices {
+            let pattern = &request.definition;
+            let judged = judge_devices(&patterns, pattern, &devices.previews, now);
+            reply.monitor.device_count = Some(judged.len() as u64);
+            Describer::new(sql, call)?.summarize(pattern, judged, &mut reply.monitor, false);
+            reply.feedback.warn(devices.warning.clone());
+        }
         Ok(reply)
     });
     read.await
 }
 
+/// Returns the monitors that the channels of `previews` would have if only `pattern` covered them.
+fn judge_devices(
+    patterns: &PatternMonitors,
+    pattern: &MonitorDefinition,
+    previews: &[Preview],
+    now: Timestamp,
+) -> Vec<Monitor> {
+    let patterns = patterns.only(pattern);
+    let covered = (previews.iter()).filter(|it| patterns.covers(pattern, &it.reading.channel));
+    let judge = |preview: &Preview| {
+        let definition = MonitorDefinition::covered(&preview.reading.channel, now);
+        let state = State::new(now);
+        let mut device = patterns.complete(MonitorRow { definition, state }, now);
+        preview.apply(&mut device, now);
+        device
+    };
+    covered.map(judge).collect()
+}
+
 /// Creates a monitor, or changes an existing one.
 pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
     // If another command changes the monitor meanwhile, this one is applied to its result.
-    let (definition, mut reply) = loop {
+    let (definition, device_names, mut reply) = loop {
         let request = Request::parse(call).await?;
         let definition = request.definition.clone();
         // The faults that new conditions take over must be the latest.
@@ -345,6 +377,11 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         } else {
             Preview::latest(call, &definition, &definition.channel).await?
         };
+        // Once the conditions have changed, timers delete the devices that have no value for them.
+        let mut names = BTreeSet::new();
+        if definition.source.is_pattern() && definition.has_conditions() && request.is_change() {
+            names = device_names(call, &definition.channel, request.existing.is_none()).await?;
+        }
         let channels = locked_channels(&definition.channel);
         let write = call.transact_channels(channels, move |sql, call| {
             let (sql, access) = call.lock_hub_with_access(sql)?;
@@ -355,7 +392,7 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
             write(sql, call, &request, preview.as_ref()).map(Some)
         });
         if let Some(reply) = write.await? {
-            break (definition, reply);
+            break (definition, names, reply);
         }
     };
     if reply.unchanged {
@@ -366,7 +403,9 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
     call.audit(&format!("monitor/{}", definition.channel), change);
     announce(call).await?;
     if definition.source.is_pattern() {
-        judge_devices(call, &definition, reply.created).await?;
+        let devices = DevicePreviews::latest(call, &definition, &device_names).await?;
+        devices.record(call).await?;
+        reply.feedback.warn(devices.warning);
         // The reply keeps the verdicts of its preview, and gets the devices that were just judged.
         let monitor = reply.monitor;
         let describe = call.query(move |sql, call| {
@@ -427,7 +466,7 @@ fn write(
         if let Some(old) = old.filter(|old| !old.definition.is_probe()) {
             faults::take_over(&mut monitor, &old.definition, &old.state);
         }
-        if let Some(preview) = preview.filter(|preview| preview.warning.is_none()) {
+        if let Some(preview) = preview {
             preview.apply(&mut monitor, now);
         }
     }
@@ -445,7 +484,7 @@ fn write(
         sql.request_scrub();
     }
 
-    // The verdicts that do not count are shown all the same.
+    // A pattern shows the verdicts on one device, but does not store them.
     if let Some(preview) = preview {
         preview.apply(&mut monitor, now);
     }

@@ -1,16 +1,16 @@
 //! Judges the outcome of a probe's check by the rules of its monitor.
 
-use super::condition::{Condition, Observation, Reading};
+use super::condition::{Condition, NoValue, Observation, Operator};
 use super::definition::MonitorDefinition;
+use super::reading::{Reading, boolean, number};
 use super::readings::{Arrival, Readings};
 use super::rules::{CERTIFICATE_KEY, PROBE_KEY};
+use super::syntax::STATUSES;
 use crate::context::Result;
 use crate::paging::time::certificate_notice;
 use hubbub_notify::probe::{BodyNeed, CheckOutcome, CheckPlan, Probe};
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::approximate_duration;
-use hubbub_shared::names::quote;
-use hubbub_shared::protocol::error::ProtocolError;
 use serde::Serialize;
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,6 +28,8 @@ struct ProbeReading {
     ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     cert_days: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    answers: Option<Vec<String>>,
 }
 
 impl ProbeReading {
@@ -41,10 +43,10 @@ pub(super) struct JudgedCheck {
     /// A [`ProbeReading`] as JSON.
     pub reading: String,
     /// Whether the address has answered properly. Otherwise the conditions are suspended.
-    pub has_answered: bool,
-    pub observations: Vec<(Arc<str>, Observation)>,
-    /// If a condition has found no usable value, a sentence that says so.
-    unusable: Option<String>,
+    has_answered: bool,
+    observations: Vec<(Arc<str>, Observation)>,
+    /// The warnings that have found no usable value, each with a sentence that says so.
+    gaps: Vec<(Arc<str>, String)>,
 }
 
 impl JudgedCheck {
@@ -54,8 +56,28 @@ impl JudgedCheck {
         for (key, observation) in &self.observations {
             readings.observe(key, observation.clone(), at);
         }
+        for (key, text) in &self.gaps {
+            readings.observe_gap(key, NoValue::Unusable, at, || text.clone());
+        }
         readings.alive_at = Some(at.instant);
-        readings.unusable.clone_from(&self.unusable);
+    }
+
+    /// Judges the check by the `conditions` of the patterns that cover its channel. They see only its
+    /// reading, because the body may be secret.
+    pub(super) fn judge_inherited<'a>(
+        &mut self,
+        conditions: impl Iterator<Item = &'a Condition>,
+        now: Timestamp,
+    ) {
+        let reading = Reading::new(&self.reading);
+        for condition in conditions.filter(|_| self.has_answered) {
+            let mut keys = self.observations.iter().map(|(key, _)| key);
+            if !keys.any(|key| *key == condition.key)
+                && let Ok(observation) = condition.judge(&reading, now)
+            {
+                self.observations.push((condition.key.clone(), observation));
+            }
+        }
     }
 
     /// Returns the keys of the rules that the check breaks.
@@ -67,15 +89,47 @@ impl JudgedCheck {
 
 /// Returns what a check must find out for the conditions of `monitor`.
 pub(super) fn plan(monitor: &MonitorDefinition) -> CheckPlan {
-    let body = if monitor.conditions().any(is_about_body) {
-        BodyNeed::Whole
-    } else {
+    let about_body = Vec::from_iter(monitor.conditions().filter(|it| is_about_body(it)));
+    let is_met_early = |condition: &&Condition| {
+        condition.operator == Operator::Contains
+            && body_field(condition).is_none()
+            && !condition.is_count()
+    };
+    let body = if about_body.is_empty() {
         BodyNeed::Nothing
+    } else if about_body.iter().all(is_met_early) {
+        BodyNeed::Until(about_body.iter().map(|it| it.limit.clone()).collect())
+    } else {
+        BodyNeed::Whole
+    };
+
+    // `status < 400` only tolerates a redirect. `status == 3xx` and `status >= 300` ask for it.
+    let expects_redirect = |status: &u16| {
+        let mut conditions = monitor.conditions().filter(|it| is_about_status(it));
+        conditions.any(|condition| {
+            let holds = |status| judge_status(condition, status).is_some_and(|it| it.holds);
+            holds(*status) && (condition.operator == Operator::Equal || !holds(200))
+        })
     };
     CheckPlan {
         body,
-        final_statuses: Vec::new(),
+        final_statuses: (301..=308).filter(expects_redirect).collect(),
     }
+}
+
+fn is_about_status(condition: &Condition) -> bool {
+    condition.field.as_deref() == Some("status")
+}
+
+fn judge_status(condition: &Condition, status: u16) -> Option<Observation> {
+    let status = status.to_string();
+    let judged = condition.judge_field(&Reading::new(&status), None, Timestamp::EPOCH);
+    judged.ok()
+}
+
+/// Returns the path within the body that a condition names.
+fn body_field(condition: &Condition) -> Option<&str> {
+    condition.field.as_deref()?.strip_prefix("body.")
 }
 
 /// Returns `true` if a condition is about the body or one of its fields.
@@ -84,27 +138,65 @@ fn is_about_body(condition: &Condition) -> bool {
     field.is_none_or(|field| field == "body" || field.starts_with("body."))
 }
 
-/// Fails with `bad-argument` if a monitor is a probe, and a condition names a field that its checks
-/// never have.
+/// Fails with `bad-argument` if a monitor is a probe, and its checks could never judge a condition.
 pub(super) fn check_fields(monitor: &MonitorDefinition) -> Result<()> {
     let Some(probe) = monitor.source.probe() else {
         return Ok(());
     };
     for condition in monitor.conditions() {
-        let is_known = match condition.field.as_deref() {
-            Some("ok" | "ms" | "cert_days") => true,
-            Some("status") => probe.is_http(),
-            _ => probe.is_http() && is_about_body(condition),
-        };
-        if !is_known {
-            return Err(ProtocolError::bad_argument(format!(
-                "this probe cannot check {}; it has the fields ms and cert_days, and for HTTP also \
-                 status, body and body.FIELD, as in 'body.database == up'",
-                quote(&condition.text)
-            )));
+        if let Some(advice) = misunderstanding(probe, condition) {
+            return Err(condition.refusal(advice));
         }
     }
     Ok(())
+}
+
+/// Returns advice if `condition` does not fit the fields of a probe's checks.
+fn misunderstanding(probe: &Probe, condition: &Condition) -> Option<&'static str> {
+    let Condition {
+        operator, limit, ..
+    } = condition;
+    let is_comparison = condition.function.is_none() && !operator.is_search();
+    let number = number(limit).filter(|_| is_comparison);
+    let field = condition.field.as_deref().unwrap_or("body");
+    let (fits, advice) = match field.split_once('.').map_or(field, |(root, _)| root) {
+        "body" if probe.is_http() => (
+            field != "body"
+                || *operator != Operator::NotEqual
+                || !is_comparison
+                || number.is_some(),
+            "nearly every body differs from a text; write 'body not contains TEXT'",
+        ),
+        "answers" if probe.is_dns() => (
+            field != "answers" || !is_comparison,
+            "the answers are a list; write 'answers contains 192.0.2.7' or 'length(answers) >= 2'",
+        ),
+        "status" if probe.is_http() && field == "status" => (
+            match number {
+                Some(status) => !operator.is_equality() || STATUSES.contains(&(status as u16)),
+                None => is_comparison && !condition.statuses.is_empty(),
+            },
+            "a status is a number or a set, as in 'status == 401' or 'status == 2xx,401'",
+        ),
+        _ if field == "cert_days" && !probe.may_have_certificate() => (
+            false,
+            "only an https:// or tls:// address has a certificate",
+        ),
+        _ if matches!(field, "ms" | "cert_days") => (
+            number.is_some(),
+            "compare it with a number, as in 'ms < 2000' or 'cert_days > 14'",
+        ),
+        _ if field == "ok" => (
+            is_comparison && boolean(limit).is_some(),
+            "write 'ok == true'",
+        ),
+        _ => (
+            false,
+            "a probe has the field ms, with TLS cert_days, for DNS answers, and for HTTP status, \
+             body and body.FIELD, as in 'body.database == up'",
+        ),
+    };
+    (!fits).then_some(advice)
 }
 
 /// Judges an outcome by the monitor's own rules. If the check has failed, the others are suspended.
@@ -123,12 +215,13 @@ pub(super) fn judge(
         status: outcome.status,
         ms: outcome.duration.as_millis() as u64,
         cert_days: certificate.map(|it| it.end.ms_since(now).div_euclid(86_400_000)),
+        answers: outcome.answers,
     };
     let mut check = JudgedCheck {
         reading: reading.to_json(),
         has_answered: reading.ok,
         observations: vec![(PROBE_KEY.into(), observe_fault(error))],
-        unusable: None,
+        gaps: Vec::new(),
     };
     if !check.has_answered {
         return check;
@@ -142,29 +235,37 @@ pub(super) fn judge(
     check.observations.push((CERTIFICATE_KEY.into(), expiry));
 
     let fields = Reading::new(&check.reading);
-    let body = Reading::new(&outcome.body);
+    let mut body = Reading::new(&outcome.body);
+    body.is_cut = outcome.is_body_cut;
     for condition in monitor.conditions() {
-        let observation = if is_about_body(condition) {
-            let field = condition.field.as_deref();
-            condition.judge_field(&body, field.and_then(|it| it.strip_prefix("body.")))
+        let judged = if is_about_body(condition) {
+            condition.judge_field(&body, body_field(condition), now)
         } else {
-            condition.judge(&fields)
+            condition.judge(&fields, now)
         };
-        if let Some(fault) = observation.as_ref().filter(|it| !it.holds)
-            && monitor.expect.contains(condition)
-        {
-            reading.ok = false;
-            reading.error = Some(condition.describe_fault(fault));
-        }
-        match observation {
-            Some(observation) => check
-                .observations
-                .push((condition.key.clone(), observation)),
-            None => {
-                let field = condition.field.as_deref().unwrap_or("body");
-                check.unusable = Some(format!("The answer has no usable value for {field}"));
+        let is_expected = monitor.expect.contains(condition);
+        let Ok(observation) = judged else {
+            // The answer is not quoted, because it may be secret.
+            let lack = if body.is_cut {
+                "is too long"
+            } else {
+                "has no usable value"
+            };
+            let text = format!("The answer {lack} for '{}'", condition.text);
+            if is_expected {
+                check.observations[0].1 = observe_fault(Some(text.clone()));
+                (reading.ok, reading.error) = (false, Some(text));
+            } else {
+                check.gaps.push((condition.key.clone(), text));
             }
+            continue;
+        };
+        if is_expected && !observation.holds {
+            (reading.ok, reading.error) = (false, Some(condition.describe_fault(&observation)));
         }
+        check
+            .observations
+            .push((condition.key.clone(), observation));
     }
     check.reading = reading.to_json();
     check
@@ -175,20 +276,23 @@ fn observe_fault(fault: Option<String>) -> Observation {
     Observation {
         holds: fault.is_none(),
         value: fault.unwrap_or_default(),
+        until: None,
     }
 }
 
 /// Returns why an HTTP status fails the check. It must be 2xx, unless a condition names it.
 fn status_error(monitor: &MonitorDefinition, status: u16) -> Option<String> {
-    let names_status = |condition: &&Condition| condition.field.as_deref() == Some("status");
-    if monitor.conditions().find(names_status).is_none() {
+    if !monitor.conditions().any(is_about_status) {
         return (!(200..300).contains(&status)).then(|| format!("The answer has status {status}"));
     }
-    let status = status.to_string();
-    let mut expectations = monitor.expect.iter().filter(names_status);
-    expectations.find_map(|condition| {
-        let observation = condition.judge_field(&Reading::new(&status), None)?;
-        (!observation.holds).then(|| format!("The {}", condition.describe_fault(&observation)))
+    let mut expectations = monitor.expect.iter().filter(|it| is_about_status(it));
+    expectations.find_map(|condition| match judge_status(condition, status) {
+        Some(observation) if observation.holds => None,
+        Some(fault) => Some(format!("The {}", condition.describe_fault(&fault))),
+        None => Some(format!(
+            "The status {status} cannot be judged by '{}'",
+            condition.text
+        )),
     })
 }
 

@@ -12,6 +12,7 @@ use crate::interop::translate::TOPICS;
 use crate::paging::arguments;
 use crate::paging::oncall::coverage::Coverage;
 use hubbub_auth::new_ping_key;
+use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::shell_word;
 use hubbub_shared::names::{Pattern, is_system_channel, is_topic};
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, Permission, is_uuid_key};
@@ -131,7 +132,6 @@ pub(super) fn reply(
     let paged = Coverage::new(&table, &server.access).paged(channel, definition.priority, now);
 
     let mut feedback = Feedback::new(summary);
-    feedback.warn(preview.and_then(|preview| preview.warning.clone()));
     if paged.is_empty() {
         let warning = WarningCode::PagesNobody.saying("the monitor's alert would page nobody");
         feedback.warn([warning.with_hint(format!("see hubbub oncall {}", shell_word(channel)))]);
@@ -239,8 +239,8 @@ fn leave_to_patterns(sql: &mut dyn HubLock, call: &OwnedCall, old: MonitorRow) -
     let state = State {
         failure: None,
         verdicts: Verdicts {
-            rules: old.state.verdicts.rules,
-            ..Verdicts::default()
+            failed_at: Timestamp::EPOCH,
+            ..old.state.verdicts
         },
         ..old.state
     };

@@ -1,21 +1,22 @@
-//! Conditions on readings, such as `battery > 15`.
+//! Conditions on readings, such as `battery > 15`. [`super::syntax`] parses them.
 
-use crate::paging::alerts::key::normalize_key;
-use hubbub_shared::encoding::escape::needs_escape;
-use hubbub_shared::encoding::tree;
+use super::fields::{RawValue, WrongShape};
+use super::reading::{self, MAX_VALUE_BYTES, Reading, boolean, is_placeholder, number, quantity};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::message::notification::shorten;
 use hubbub_shared::names::quote;
-use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::limits::{
-    MAX_CONDITION_BYTES, MAX_CONDITIONS, MAX_READING_JSON_BYTES,
-};
+use hubbub_shared::{Timestamp, duration};
+use memchr::memmem;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::borrow::Cow;
-use std::cell::OnceCell;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The longest number, and the longest part of a value that is kept, in bytes.
-const MAX_VALUE_BYTES: usize = 64;
+/// How much of a reading without a usable value is quoted, in bytes.
+const MAX_QUOTED_BYTES: usize = 160;
+/// How far in the future a time may be, as with a wrong time zone. A later one would never age.
+const MAX_TIME_AHEAD: Duration = Duration::from_secs(86_400);
 
 /// A statement about a reading that should hold: `[FIELD] OPERATOR LIMIT`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,8 +28,20 @@ pub(crate) struct Condition {
     pub key: Arc<str>,
     /// A dotted path into JSON, or `None` for the whole reading.
     pub field: Option<String>,
+    /// What is compared in place of the field's value.
+    pub function: Option<Function>,
     pub operator: Operator,
     pub limit: String,
+    /// The statuses that the limit stands for, if it is a set such as `2xx,401`.
+    pub statuses: Vec<RangeInclusive<u16>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Function {
+    /// The number of entries in a list or an object, or of characters in a text.
+    Length,
+    /// The time that has passed since a time.
+    Age,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,20 +53,19 @@ pub(crate) enum Operator {
     Below,
     Above,
     Contains,
+    NotContains,
+}
+
+impl Function {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Function::Length => "length",
+            Function::Age => "age",
+        }
+    }
 }
 
 impl Operator {
-    /// `<=` precedes `<`, so that the first match is the longest.
-    const ALL: [Operator; 7] = [
-        Operator::Equal,
-        Operator::NotEqual,
-        Operator::AtMost,
-        Operator::AtLeast,
-        Operator::Below,
-        Operator::Above,
-        Operator::Contains,
-    ];
-
     pub(crate) fn symbol(self) -> &'static str {
         match self {
             Operator::Equal => "==",
@@ -63,11 +75,12 @@ impl Operator {
             Operator::Below => "<",
             Operator::Above => ">",
             Operator::Contains => "contains",
+            Operator::NotContains => "not contains",
         }
     }
 
     /// Returns the words that follow "should".
-    fn words(self) -> &'static str {
+    pub(super) fn words(self) -> &'static str {
         match self {
             Operator::Equal => "be",
             Operator::NotEqual => "not be",
@@ -76,183 +89,63 @@ impl Operator {
             Operator::Below => "be below",
             Operator::Above => "be above",
             Operator::Contains => "contain",
+            Operator::NotContains => "not contain",
         }
     }
 
-    /// Splits the operator off the start of `text`.
-    fn split(text: &str) -> Option<(Operator, &str)> {
-        Operator::ALL.into_iter().find_map(|operator| {
-            let rest = text.strip_prefix(operator.symbol())?;
-            let is_whole = operator != Operator::Contains || rest.starts_with(' ');
-            is_whole.then_some((operator, rest.trim_start()))
-        })
+    pub(super) fn is_equality(self) -> bool {
+        matches!(self, Operator::Equal | Operator::NotEqual)
+    }
+
+    pub(super) fn is_search(self) -> bool {
+        matches!(self, Operator::Contains | Operator::NotContains)
+    }
+
+    fn compare(self, value: f64, limit: f64) -> bool {
+        match self {
+            Operator::AtMost => value <= limit,
+            Operator::AtLeast => value >= limit,
+            Operator::Below => value < limit,
+            Operator::Above => value > limit,
+            _ => self.holds_for(value == limit),
+        }
+    }
+
+    /// Returns the verdict of an equality or a search, given whether the value matches the limit.
+    fn holds_for(self, is_match: bool) -> bool {
+        is_match != matches!(self, Operator::NotEqual | Operator::NotContains)
     }
 }
 
-/// The result of judging one reading by one condition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The result of judging a usable value by a condition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Observation {
     pub holds: bool,
-    /// The start of the value that was compared. It is empty for `contains`.
+    /// The start of the value that was compared. It is empty for a search.
     pub value: String,
+    /// When the value's age passes the limit, which reverses the verdict.
+    #[serde(default, rename = "until_ms", skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
 }
 
-/// A payload. It is parsed as JSON at most once, when a condition first names a field.
-pub(crate) struct Reading<'a> {
-    text: &'a str,
-    json: OnceCell<Option<Value>>,
-}
-
-impl<'a> Reading<'a> {
-    pub(crate) fn new(text: &'a str) -> Reading<'a> {
-        Reading {
-            text: text.trim(),
-            json: OnceCell::new(),
-        }
-    }
-
-    /// Returns the string, number or Boolean at a dotted path.
-    fn field(&self, path: &str) -> Option<Cow<'_, str>> {
-        let json = self.json.get_or_init(|| {
-            let fits = self.text.len() <= MAX_READING_JSON_BYTES;
-            fits.then(|| tree::parse(self.text.as_bytes()).ok())?
-        });
-        match look_up(json.as_ref()?, path)? {
-            Value::String(text) => Some(text.into()),
-            scalar @ (Value::Number(_) | Value::Bool(_)) => Some(scalar.to_string().into()),
-            Value::Null | Value::Array(_) | Value::Object(_) => None,
-        }
-    }
-}
-
-/// Follows a dotted path. A key may itself contain dots, as Tasmota's `PM2.5` does.
-fn look_up<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
-    let child = |key: &str| match value {
-        Value::Array(items) => items.get(key.parse::<usize>().ok()?),
-        _ => value.get(key),
-    };
-    child(path).or_else(|| {
-        let mut splits = path.match_indices('.');
-        let (parent, dot) = splits.find_map(|(dot, _)| Some((child(&path[..dot])?, dot)))?;
-        look_up(parent, &path[dot + 1..])
-    })
-}
-
-/// Parses a finite number. Sensors report a failure as `nan`.
-fn number(text: &str) -> Option<f64> {
-    if text.len() > MAX_VALUE_BYTES {
-        return None;
-    }
-    text.trim().parse().ok().filter(|it: &f64| it.is_finite())
-}
-
-/// Formats a value for people: numbers and Booleans as they are, and other text in quotes.
-fn display(value: &str) -> String {
-    if number(value).is_some() || matches!(value, "true" | "false") {
-        value.trim().to_owned()
-    } else {
-        quote(value)
-    }
+/// Why a reading gives a condition no verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum NoValue {
+    /// The reading lacks the field, as a partial update does.
+    Missing,
+    /// The value is a placeholder such as `null`, or it or the reading has the wrong shape.
+    Unusable,
 }
 
 impl Condition {
-    /// Parses one condition, or several that `and` joins, and stops at one more than
-    /// [`MAX_CONDITIONS`]. Fails with `bad-argument`.
-    pub(crate) fn parse_all(text: &str) -> Result<Vec<Condition>, ProtocolError> {
-        let mut conditions = Vec::new();
-        let mut rest = Some(text.trim());
-        while let Some(next) = rest
-            && conditions.len() <= MAX_CONDITIONS
-        {
-            let split = Condition::split(next).and_then(|(condition, after)| {
-                // The stored text must parse to the same condition, or the row would not load.
-                match Condition::try_from(condition.text.clone()) {
-                    Ok(loaded) if loaded == condition => Ok((condition, after)),
-                    _ => Err("its field needs quotes"),
-                }
-            });
-            let (condition, after) = split.map_err(|reason| {
-                ProtocolError::bad_argument(format!(
-                    "{} is not a condition, because {reason}; write what should hold, such as \
-                     '< -15', 'battery >= 20' or 'state == online'",
-                    quote(text)
-                ))
-            })?;
-            conditions.push(condition);
-            rest = after;
-        }
-        Ok(conditions)
-    }
-
-    /// Parses the first condition of `text`. Also returns the text after its `and`, if it has one.
-    fn split(text: &str) -> Result<(Condition, Option<&str>), &'static str> {
-        if text.contains(needs_escape) {
-            return Err("it has control characters");
-        }
-        let field_len = match Operator::split(text) {
-            Some(_) => 0,
-            None => quoted_len(text)
-                .or(text.find([' ', '=', '!', '<', '>']))
-                .unwrap_or(0),
-        };
-        let (written_field, rest) = text.split_at(field_len);
-        let (operator, rest) = Operator::split(rest.trim_start())
-            .ok_or("it needs one of ==, !=, <, <=, >, >= and contains after the field")?;
-        if written_field.starts_with(['.', '$']) || written_field.ends_with(['.', ']']) {
-            return Err("a field is a path such as sensors.0.temperature");
-        }
-
-        let limit_len = quoted_len(rest).or(rest.find(" and "));
-        let (written_limit, rest) = rest.split_at(limit_len.unwrap_or(rest.len()));
-        let written_limit = written_limit.trim_end();
-        let next = rest.trim_start().strip_prefix("and ").map(str::trim_start);
-        if written_limit.is_empty() {
-            return Err("it has no value");
-        }
-        let limit = unquote(written_limit);
-        let is_ambiguous = limit == written_limit
-            && (limit.contains(['=', '<', '>', '&', '|'])
-                || limit.starts_with(['"', '\''])
-                || limit.to_ascii_lowercase().contains(" or "));
-        if is_ambiguous || next.is_none() && !rest.is_empty() {
-            return Err("there is no `or`, and a value with operators or quotes needs quotes");
-        }
-        let needs_number = !matches!(
-            operator,
-            Operator::Equal | Operator::NotEqual | Operator::Contains
-        );
-        if needs_number && number(limit).is_none() {
-            return Err("this comparison needs a number without a unit");
-        }
-
-        if written_field.len() + written_limit.len() > MAX_CONDITION_BYTES {
-            return Err("it is too long");
-        }
-
-        let field = unquote(written_field);
-        let key = format!(
-            "{field}-should-{}-{limit}",
-            operator.words().replace(' ', "-")
-        );
-        let text = format!("{written_field} {} {written_limit}", operator.symbol());
-        let condition = Condition {
-            text: text.trim_start().to_owned(),
-            key: normalize_key(&key[usize::from(field.is_empty())..]).into(),
-            field: (!field.is_empty()).then(|| field.to_owned()),
-            operator,
-            limit: limit.to_owned(),
-        };
-        Ok((condition, next))
-    }
-
-    /// Judges a reading. Returns `None` if it has no usable value: the field is missing, or is not a
-    /// number although the limit is one.
-    pub(crate) fn judge(&self, reading: &Reading<'_>) -> Option<Observation> {
-        // An empty message only clears an MQTT topic.
-        if reading.text.is_empty() {
-            return None;
-        }
-        self.judge_field(reading, self.field.as_deref())
+    /// Judges a reading at the time `now`.
+    pub(crate) fn judge(
+        &self,
+        reading: &Reading<'_>,
+        now: Timestamp,
+    ) -> Result<Observation, NoValue> {
+        self.judge_field(reading, self.field.as_deref(), now)
     }
 
     /// Like [`Condition::judge`], with `field` in place of the condition's own.
@@ -260,46 +153,131 @@ impl Condition {
         &self,
         reading: &Reading<'_>,
         field: Option<&str>,
-    ) -> Option<Observation> {
-        let value = match field {
-            Some(path) => reading.field(path)?,
-            None => reading.text.into(),
-        };
-        if self.operator == Operator::Contains {
-            return Some(Observation {
-                holds: memchr::memmem::find(value.as_bytes(), self.limit.as_bytes()).is_some(),
-                value: String::new(),
-            });
-        }
-        // A JSON document is compared by its fields.
-        if field.is_none() && value.starts_with(['{', '[']) {
-            return None;
-        }
+        now: Timestamp,
+    ) -> Result<Observation, NoValue> {
+        let value = reading
+            .value(field)
+            .map_err(|WrongShape| NoValue::Unusable)?;
+        let value = value.ok_or(NoValue::Missing)?;
+        let is_cut = reading.is_cut && field.is_none();
 
-        let value = if field.is_none() {
-            unquote(&value)
+        let observation = if self.operator.is_search() {
+            // What is not in the start of a reading may be in its rest.
+            let is_found = self.search(value, field.is_none());
+            let is_found = is_found.filter(|is_found| *is_found || !is_cut);
+            is_found.map(|is_found| Observation {
+                holds: self.operator.holds_for(is_found),
+                ..Observation::default()
+            })
+        } else if is_cut {
+            None
         } else {
-            &value
+            let operand = self.operand(value);
+            operand.and_then(|operand| self.judge_operand(&operand, now))
         };
-        let holds = match number(&self.limit) {
-            Some(limit) => self.compare(number(value)?, limit),
-            None => value.eq_ignore_ascii_case(&self.limit) == (self.operator == Operator::Equal),
+        observation.ok_or(NoValue::Unusable)
+    }
+
+    /// Returns whether `value` contains the limit, or `None` if it is unusable. The whole reading
+    /// is searched as text, even if it is JSON.
+    fn search(&self, value: RawValue<'_>, is_whole: bool) -> Option<bool> {
+        if value.is_list() && !is_whole {
+            return self.search_list(value);
+        }
+        let text = if is_whole {
+            value.0.into()
+        } else {
+            value.scalar()?
+        };
+        let mut starts = memmem::find_iter(text.as_bytes(), &self.limit);
+        let follows_digit = |start| text[..start].ends_with(|char: char| char.is_ascii_digit());
+        let is_found = starts.any(|start| !(self.is_count() && follows_digit(start)));
+        (is_found || !is_placeholder(&text)).then_some(is_found)
+    }
+
+    /// Returns `true` if the limit starts with a number and a word, so that `0 errors` must not be
+    /// found in `10 errors`.
+    pub(super) fn is_count(&self) -> bool {
+        let rest = (self.limit).trim_start_matches(|char: char| char.is_ascii_digit());
+        rest.len() < self.limit.len() && rest.starts_with(' ')
+    }
+
+    /// Returns whether an entry of `list` is the limit, or has it as whole words.
+    fn search_list(&self, list: RawValue<'_>) -> Option<bool> {
+        let as_words = |text: &str| format!(" {} ", text.to_ascii_lowercase());
+        let wanted = as_words(&self.limit);
+        let (mut is_found, mut is_flat) = (false, true);
+        let result = list.for_each_entry(|_, entry| match entry.scalar() {
+            Some(text) => is_found |= as_words(&text).contains(&wanted),
+            None => is_flat = false,
+        });
+        (is_found || is_flat && result.is_ok()).then_some(is_found)
+    }
+
+    /// Returns the text that is compared with the limit, or `None` if `value` has the wrong shape.
+    fn operand<'a>(&self, value: RawValue<'a>) -> Option<Cow<'a, str>> {
+        let length = match (self.function, value.scalar()) {
+            (Some(Function::Length), None) => {
+                let mut count = 0;
+                value.for_each_entry(|_, _| count += 1).ok()?;
+                count
+            }
+            (Some(Function::Length), Some(text)) if text.is_empty() || !is_placeholder(&text) => {
+                text.chars().count()
+            }
+            (Some(Function::Length), Some(_)) => return None,
+            // Whatever its shape, a value is not `null`.
+            (None, None) if self.limit == "null" => return Some(value.0.into()),
+            (_, scalar) => return scalar,
+        };
+        Some(length.to_string().into())
+    }
+
+    /// Judges what is compared with the limit, such as an earlier [`Observation::value`]. Returns
+    /// `None` if it is unusable. The condition must not be a search.
+    pub(super) fn judge_operand(&self, operand: &str, now: Timestamp) -> Option<Observation> {
+        let operand = operand.trim();
+        let mut until = None;
+        let holds = if self.function == Some(Function::Age) {
+            let time = reading::time(operand).filter(|time| *time <= now + MAX_TIME_AHEAD)?;
+            let passes_at = time + duration::parse(&self.limit).ok()?;
+            until = (now < passes_at).then_some(passes_at);
+            until.is_some() == self.wants_young()
+        } else {
+            self.compare(operand)?
         };
         Some(Observation {
             holds,
-            value: value[..value.floor_char_boundary(MAX_VALUE_BYTES)].to_owned(),
+            value: operand[..operand.floor_char_boundary(MAX_VALUE_BYTES)].to_owned(),
+            until,
         })
     }
 
-    fn compare(&self, value: f64, limit: f64) -> bool {
-        match self.operator {
-            Operator::Equal | Operator::Contains => value == limit,
-            Operator::NotEqual => value != limit,
-            Operator::AtMost => value <= limit,
-            Operator::AtLeast => value >= limit,
-            Operator::Below => value < limit,
-            Operator::Above => value > limit,
+    fn wants_young(&self) -> bool {
+        matches!(self.operator, Operator::Below | Operator::AtMost)
+    }
+
+    /// Returns the verdict on `value`, or `None` if it is unusable.
+    fn compare(&self, value: &str) -> Option<bool> {
+        let (operator, limit) = (self.operator, self.limit.as_str());
+        if operator.is_equality() {
+            if value.eq_ignore_ascii_case(limit) {
+                return Some(operator.holds_for(true));
+            }
+            if let Some((value, limit)) = boolean(value).zip(boolean(limit)) {
+                return Some(operator.holds_for(value == limit));
+            }
         }
+        if let Some(limit) = number(limit) {
+            return Some(operator.compare(quantity(value)?, limit));
+        }
+        if !self.statuses.is_empty() {
+            let status = value.parse().ok()?;
+            let is_member = self.statuses.iter().any(|range| range.contains(&status));
+            return Some(operator.holds_for(is_member));
+        }
+        let needs_boolean = matches!(limit, "true" | "false");
+        (!needs_boolean && !is_placeholder(value)).then(|| operator.holds_for(false))
     }
 
     /// Returns the field's name for people.
@@ -309,206 +287,58 @@ impl Condition {
 
     /// Describes an observation, as in `battery is 9`.
     pub(crate) fn describe(&self, observation: &Observation) -> String {
-        let subject = self.subject();
-        match (self.operator, observation.holds) {
-            (Operator::Contains, true) => format!("{subject} contains {}", quote(&self.limit)),
-            (Operator::Contains, false) => {
-                format!("{subject} does not contain {}", quote(&self.limit))
+        let (subject, limit) = (self.subject(), &self.limit);
+        match self.function {
+            Some(Function::Length) => format!("the length of {subject} is {}", observation.value),
+            Some(Function::Age) if observation.holds == self.wants_young() => {
+                format!("{subject} is less than {limit} old")
             }
-            _ => format!("{subject} is {}", display(&observation.value)),
+            Some(Function::Age) => format!("{subject} is more than {limit} old"),
+            None if !self.operator.is_search() => {
+                format!("{subject} is {}", display(&observation.value))
+            }
+            None if observation.holds == self.operator.holds_for(true) => {
+                format!("{subject} contains {}", quote(limit))
+            }
+            None => format!("{subject} does not contain {}", quote(limit)),
         }
     }
 
     /// Describes an observation that fails, as in `battery is 9, but should be above 15`.
     pub(crate) fn describe_fault(&self, observation: &Observation) -> String {
         let fact = self.describe(observation);
-        match self.operator {
-            Operator::Contains => fact,
-            Operator::NotEqual => format!("{fact}, but should not be"),
-            _ => {
-                let words = self.operator.words();
-                format!("{fact}, but should {words} {}", display(&self.limit))
-            }
-        }
-    }
-}
-
-/// Returns the length of the quoted text at the start of `text`, including its quotes.
-fn quoted_len(text: &str) -> Option<usize> {
-    let mark = text.chars().next().filter(|it| matches!(it, '"' | '\''))?;
-    text[1..].find(mark).map(|len| len + 2)
-}
-
-fn unquote(text: &str) -> &str {
-    match quoted_len(text) {
-        Some(len) if len == text.len() => &text[1..len - 1],
-        _ => text,
-    }
-}
-
-impl TryFrom<String> for Condition {
-    type Error = &'static str;
-
-    fn try_from(text: String) -> Result<Condition, &'static str> {
-        Condition::split(&text).map(|(condition, _)| condition)
-    }
-}
-
-impl From<Condition> for String {
-    fn from(condition: Condition) -> String {
-        condition.text
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(text: &str) -> Condition {
-        let mut conditions = Condition::parse_all(text).expect(text);
-        assert_eq!(conditions.len(), 1);
-        conditions.remove(0)
-    }
-
-    /// Checks each condition's verdict on `payload`.
-    #[track_caller]
-    fn check(payload: &str, cases: &[(&str, Option<bool>)]) {
-        for (text, expected) in cases {
-            let observation = parse(text).judge(&Reading::new(payload));
-            assert_eq!(observation.map(|it| it.holds), *expected, "{text}");
+        let words = self.operator.words();
+        if self.operator.is_search() || self.function == Some(Function::Age) {
+            fact
+        } else if !self.statuses.is_empty() {
+            format!("{fact}, but should {words} {}", self.limit)
+        } else if self.operator == Operator::NotEqual {
+            format!("{fact}, but should not be")
+        } else {
+            format!("{fact}, but should {words} {}", display(&self.limit))
         }
     }
 
-    /// <https://www.zigbee2mqtt.io/devices/SJCGQ11LM.html>, and the page "Device Availability".
-    #[test]
-    fn zigbee2mqtt() {
-        let leak_sensor = r#"{"battery":100,"battery_low":false,"device_temperature":24,
-            "linkquality":87,"power_outage_count":null,"update":{"state":"idle"},
-            "voltage":3025,"water_leak":false}"#;
-        check(
-            leak_sensor,
-            &[
-                ("water_leak == false", Some(true)),
-                ("battery_low != false", Some(false)),
-                ("battery>15", Some(true)),
-                ("voltage >= 3025.5", Some(false)),
-                ("update.state == idle", Some(true)),
-                ("power_outage_count < 3", None),
-                ("update == idle", None),
-                ("batery > 15", None),
-            ],
-        );
-        check(
-            r#"{"state":"offline"}"#,
-            &[("state == online", Some(false)), ("== online", None)],
-        );
+    /// Returns a sentence that quotes a reading which gives the condition no verdict.
+    pub(super) fn describe_no_value(&self, reading: &Reading<'_>) -> String {
+        let (subject, value) = match reading.value(self.field.as_deref()) {
+            Ok(Some(value)) => (self.subject(), value.0),
+            _ => ("the reading", reading.text()),
+        };
+        let value = match value {
+            _ if reading.is_cut => "too long".to_owned(),
+            "" => "empty".to_owned(),
+            _ => escape_text(&shorten(value, MAX_QUOTED_BYTES)),
+        };
+        format!("No usable value for '{}': {subject} is {value}", self.text)
     }
+}
 
-    /// <https://tasmota.github.io/docs/JSON-Status-Responses/>, and the page "MQTT".
-    #[test]
-    fn tasmota() {
-        let sensor = r#"{"Time":"2020-01-02T10:40:13","DS18B20-1":{"Id":"0316A279C254",
-            "Temperature":-18.4},"PMS5003":{"PM1":2,"PM2.5":31},"ENERGY":{"Power":[0,1250]},
-            "AM2301":{"Temperature":null},"Switch1":"ON","TempUnit":"C"}"#;
-        check(
-            sensor,
-            &[
-                ("DS18B20-1.Temperature < -15", Some(true)),
-                ("PMS5003.PM2.5 <= 25", Some(false)),
-                ("ENERGY.Power.1 > 1000", Some(true)),
-                ("ENERGY.Power.2 > 1000", None),
-                ("AM2301.Temperature < 30", None),
-                ("Switch1 == off", Some(false)),
-            ],
-        );
-        check("Online", &[("== online", Some(true))]);
-        check("Offline", &[("== Online", Some(false))]);
-    }
-
-    /// <https://shelly-api-docs.shelly.cloud/gen1/#shelly-flood-mqtt>, and Gen2's "Notifications".
-    #[test]
-    fn shelly() {
-        check("true", &[("== false", Some(false))]);
-        check("21.62", &[("== 21.620", Some(true))]);
-        let event = r#"{"src":"shellyplus1pm-a8032ab12345","dst":"events","method":"NotifyStatus",
-            "params":{"ts":1631186545.04,"switch:0":{"id":0,"apower":8.9,"output":true}}}"#;
-        check(
-            event,
-            &[
-                ("params.switch:0.apower > 5", Some(true)),
-                ("params.switch:0.output == true", Some(true)),
-                ("params.temperature:0.tC < 30", None),
-            ],
-        );
-    }
-
-    /// <https://esphome.io/components/mqtt/>: states are plain text.
-    #[test]
-    fn esphome() {
-        check("-17.5\n", &[("< -15", Some(true)), ("!= 0", Some(true))]);
-        check("", &[("contains ON", None)]);
-        check("ON", &[("== OFF", Some(false))]);
-        check("offline", &[("== online", Some(false))]);
-        for payload in ["nan", "NaN", "-inf", "unavailable", "None", ""] {
-            check(payload, &[("< -15", None), ("!= 0", None)]);
-        }
-    }
-
-    #[test]
-    fn numbers_in_strings_are_numbers() {
-        check(r#"{"t":"9"}"#, &[("t < 10", Some(true))]);
-        check(r#""9""#, &[("< 10", Some(true))]);
-    }
-
-    #[test]
-    fn quotes_protect_spaces_and_operators() {
-        check(
-            r#"{"air quality":"good and clean"}"#,
-            &[
-                ("'air quality' == 'good and clean'", Some(true)),
-                (r#""air quality" contains d c"#, Some(true)),
-                (r#"contains '":"good'"#, Some(true)),
-            ],
-        );
-        let range = Condition::parse_all("t>2 and t < 8").expect("it is valid");
-        assert_eq!([&range[0].text, &range[1].text], ["t > 2", "t < 8"]);
-    }
-
-    #[test]
-    fn mistakes_are_refused_with_an_example() {
-        for text in [
-            "",
-            "battery",
-            "battery >",
-            "battery = 5",
-            "battery => 5",
-            "battery === 5",
-            "< warm",
-            "< 5 °C",
-            "< nan",
-            "a - b > 5",
-            "state == on or state == off",
-            "state == on OR off",
-            "a == 1 && b == 2",
-            "a == 'x",
-            "a == 'x' y",
-            "$.a > 1",
-            "a[0] > 1",
-            "contains Terms and Conditions",
-            "a == \u{1b}",
-            "contains!=a",
-        ] {
-            let error = Condition::parse_all(text).expect_err(text);
-            assert!(error.message.contains("'< -15'"), "{error}");
-        }
-    }
-
-    #[test]
-    fn hostile_payloads_have_no_fields() {
-        let deep = "[".repeat(100_000);
-        let large = format!(r#"{{"a":1,"b":"{}"}}"#, "x".repeat(MAX_READING_JSON_BYTES));
-        for payload in [deep, large] {
-            check(&payload, &[("a > 0", None), ("> 0", None)]);
-        }
+/// Formats a value for people: numbers and Booleans as they are, and other text in quotes.
+fn display(value: &str) -> String {
+    if quantity(value).is_some() || matches!(value, "true" | "false") {
+        escape_text(value.trim())
+    } else {
+        quote(value)
     }
 }

@@ -95,6 +95,12 @@ pub fn with_criteria(sql: &mut dyn Sql) -> Result<Vec<MonitorDefinition>, Error>
     sql.query(select!("criteria IS NOT NULL"), &[])
 }
 
+/// Returns the rows that have a verdict, a blind spot or a tolerated failure.
+pub(crate) fn with_tolerances(sql: &mut dyn Sql) -> Result<Vec<MonitorRow>, Error> {
+    let select = select!("verdicts LIKE '%since_ms%' OR failure IS NOT NULL");
+    sql.query(select, &[])
+}
+
 /// Returns the channels and patterns to which somebody has added a monitor: first those that have an
 /// unresolved alert, then the others, each in byte order.
 pub fn channels(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {

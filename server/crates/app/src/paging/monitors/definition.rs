@@ -9,6 +9,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::tenant::Tenant;
+use std::time::Duration;
 
 /// The options and the owner of a monitor.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -168,6 +169,12 @@ impl MonitorDefinition {
         self.source.probe().is_some()
     }
 
+    /// Returns [`Rule::check_lifetime_ms`]: a probe's interval and its timeout together.
+    pub(crate) fn check_lifetime_ms(&self) -> Option<i64> {
+        let every = Duration::from_secs(self.schedule.as_ref()?.every_s()?);
+        Some((every + self.source.probe()?.timeout()).as_millis() as i64)
+    }
+
     pub(crate) fn conditions(&self) -> impl Iterator<Item = &Condition> {
         self.expect.iter().chain(&self.warn)
     }
@@ -201,7 +208,7 @@ impl MonitorDefinition {
             is_warning,
             for_s: self.for_s,
             pattern: None,
-            is_probed: self.is_probe(),
+            check_lifetime_ms: self.check_lifetime_ms(),
             is_scheduled: self.schedule.is_some(),
         }
     }

@@ -3,15 +3,15 @@
 //! A new limit resolves the old one's alert. The device may not report again for hours, and its last
 //! reading may have left the history, so the new limit judges the value that the fault has stored.
 
-use super::condition::{Condition, Operator, Reading};
+use super::condition::Condition;
 use super::db;
 use super::definition::MonitorDefinition;
 use super::monitor::{Monitor, State};
 use super::patterns::PatternMonitors;
 use super::rules::RuleState;
 use crate::context::SqlResult;
-use hubbub_shared::Timestamp;
 use hubbub_shared::names::Pattern;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::HubLock;
 
 /// Gives a verdict to each of a monitor's conditions that has none, if one that it has lost from
@@ -36,16 +36,15 @@ pub(super) fn take_over(monitor: &mut Monitor, old: &MonitorDefinition, old_stat
 /// Returns the first state of `condition`, if the `state` of `previous` has a value for it.
 fn succeed(condition: &Condition, previous: &Condition, state: &RuleState) -> Option<RuleState> {
     // A search for a text neither stores the value, nor can do with its start.
-    let is_search = [condition, previous]
-        .map(|it| it.operator)
-        .contains(&Operator::Contains);
-    if is_search || condition.field != previous.field {
+    let is_search = condition.operator.is_search() || previous.operator.is_search();
+    if is_search || condition.field != previous.field || condition.function != previous.function {
         return None;
     }
-    let value = Reading::new(&state.fault()?.value);
+    let value = &state.fault()?.value;
     Some(RuleState {
-        verdict: Some(condition.judge_field(&value, None)?),
+        verdict: Some(condition.judge_operand(value, clock::timestamp())?),
         since: state.since,
+        bad_ms: state.bad_ms,
         hlc: state.hlc,
         ..RuleState::default()
     })

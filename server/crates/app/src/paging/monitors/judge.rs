@@ -1,61 +1,118 @@
 //! Judges readings by the rules of a monitor, without I/O.
 
-use super::monitor::Monitor;
-use super::readings::Readings;
-use super::rules::{PROBE_KEY, Rule};
+use super::blind::BlindSpot;
+use super::condition::NoValue;
+use super::monitor::{Monitor, Verdicts};
+use super::readings::{Gap, Readings};
+use super::rules::Rule;
+use super::state;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::{Timestamp, clock};
 use std::time::Instant;
 
 impl Monitor {
-    /// Updates the verdicts with `readings`. Returns when the last of them arrived that counts as a
-    /// sign of life, if any does.
+    /// Updates the verdicts and the blind spots with `readings`.
     pub(super) fn judge(
         &mut self,
         readings: &Readings,
         to_database_time: impl Fn(Instant) -> Timestamp,
+    ) {
+        let judged_hlc = unless_ahead(self.state.judged_hlc);
+        let verdicts = &mut self.state.verdicts;
+        for rule in &self.rules {
+            let key = rule.key();
+            for span in readings.spans.get(key).into_iter().flatten() {
+                let spot = verdicts.blind.get(key);
+                if spot.is_some_and(|spot| unless_ahead(spot.hlc) <= span.end.hlc) {
+                    verdicts.blind.remove(key);
+                }
+                let state = verdicts.rules.entry(key.to_owned()).or_default();
+                // Another server, or a commit, may have recorded a later reading first.
+                let is_late = span.end.hlc < judged_hlc.max(unless_ahead(state.hlc));
+                if is_late && state.verdict.is_some() {
+                    state.observe_late(rule, span);
+                } else {
+                    let period = to_database_time(span.start)..to_database_time(span.end.instant);
+                    state.observe(rule, span, period);
+                }
+            }
+            if let Some(gap) = readings.gaps.get(key)
+                && gap.start.hlc >= judged_hlc
+            {
+                apply_gap(verdicts, rule, gap, to_database_time(gap.start.instant));
+            }
+        }
+
+        let latest = (self.active_rules()).map(|(rule, _)| readings.last_usable(rule.key()));
+        let complete_hlc = latest.map(|at| at.map_or(Hlc::ZERO, |at| at.hlc)).min();
+        self.state.judged_hlc = judged_hlc.max(complete_hlc.unwrap_or_default());
+    }
+
+    /// Returns the time of the report that judged `readings` complete, if they do.
+    ///
+    /// A report needs a usable value for each of the [`Monitor::due_rules`], and is as old as the
+    /// oldest of them. The values may come in separate readings.
+    pub(super) fn take_report(
+        &mut self,
+        readings: &Readings,
+        now: Timestamp,
+        to_database_time: impl Fn(Instant) -> Timestamp,
     ) -> Option<Timestamp> {
-        apply_verdicts(self, readings, &to_database_time);
-        last_report(self, readings).map(to_database_time)
+        let alive_at = readings.alive_at?;
+        let usable_at = |key: &str| {
+            let at = readings.last_usable(key)?.instant;
+            Some(to_database_time(at.min(alive_at)))
+        };
+        let due_keys = Vec::from_iter(self.due_rules().map(|rule| rule.key().to_owned()));
+        if due_keys.is_empty() {
+            // A device that has never sent an expected field must at least send another one.
+            let rules = || self.active_rules().map(|(rule, _)| rule);
+            if rules().any(|rule| rule.is_scheduled && !rule.is_warning) {
+                return rules().filter_map(|rule| usable_at(rule.key())).max();
+            }
+            return Some(to_database_time(alive_at));
+        }
+
+        let states = &mut self.state.verdicts.rules;
+        for key in &due_keys {
+            if let Some(state) = states.get_mut(key) {
+                state.fresh_at = usable_at(key).max(state.fresh_at.map(|at| at.min(now)));
+            }
+        }
+        let times = due_keys.iter().map(|key| states.get(key)?.fresh_at);
+        let reported_at = times.min().flatten()?;
+        for state in states.values_mut() {
+            state.fresh_at.take_if(|at| *at <= reported_at);
+        }
+        // A report that is itself overdue would resolve the alert only to open it again.
+        let deadline = || state::deadline_after(&self.state, reported_at);
+        let is_overdue = self.state.is_down && deadline().is_some_and(|at| at <= now);
+        (!is_overdue).then_some(reported_at)
     }
 }
 
-fn apply_verdicts(
-    monitor: &mut Monitor,
-    readings: &Readings,
-    to_database_time: impl Fn(Instant) -> Timestamp,
-) {
-    let judged_hlc = unless_ahead(monitor.state.judged_hlc);
-    let states = &mut monitor.state.verdicts.rules;
-    for rule in &monitor.rules {
-        for span in readings.spans.get(rule.key()).into_iter().flatten() {
-            let state = states.entry(rule.key().to_owned()).or_default();
-            // Another server, or a commit, may have recorded a later reading first.
-            if span.end.hlc < judged_hlc.max(unless_ahead(state.hlc)) && state.verdict.is_some() {
-                state.observe_late(rule, span);
-            } else {
-                let period = to_database_time(span.start)..to_database_time(span.end.instant);
-                state.observe(rule, span, period);
-            }
-        }
+/// Starts or updates the blind spot of a rule, for a gap that has lasted `since` then.
+fn apply_gap(verdicts: &mut Verdicts, rule: &Rule, gap: &Gap, since: Timestamp) {
+    let applies = match verdicts.rules.get(rule.key()) {
+        // Once a field has had a value, readings without it are partial updates.
+        Some(state) => gap.cause == NoValue::Unusable && gap.start.hlc >= unless_ahead(state.hlc),
+        // A pattern also matches the devices that have no such field.
+        None => rule.pattern.is_none(),
+    };
+    if !applies {
+        return;
     }
-    // A failed check suspends the other rules, so their faults must last anew afterwards.
-    if states.get(PROBE_KEY).is_some_and(|it| it.fault().is_some()) {
-        states.retain(|key, state| key == PROBE_KEY || state.is_open || state.unreported.is_some());
-    }
-
-    let latest = monitor
-        .active_rules()
-        .map(|(rule, _)| readings.last_usable(rule.key()));
-    let complete_hlc = latest.map(|at| at.map_or(Hlc::ZERO, |at| at.hlc)).min();
-    monitor.state.judged_hlc = judged_hlc.max(complete_hlc.unwrap_or_default());
-
-    let needs_value =
-        monitor.definition.has_conditions() || required_rules(monitor).next().is_some();
-    let unusable = needs_value.then_some(readings.unusable.as_ref()).flatten();
-    // The first description is kept, so that further unusable readings write nothing.
-    if monitor.state.verdicts.unusable.is_some() != unusable.is_some() {
-        monitor.state.verdicts.unusable = unusable.cloned();
+    let spot = verdicts.blind.entry(rule.key().to_owned());
+    let spot = spot.or_insert_with(|| BlindSpot {
+        since,
+        hlc: gap.start.hlc,
+        cause: gap.cause,
+        text: gap.text.clone(),
+        is_reported: false,
+    });
+    if spot.cause != gap.cause {
+        spot.cause = gap.cause;
+        spot.text.clone_from(&gap.text);
     }
 }
 
@@ -66,23 +123,4 @@ fn unless_ahead(hlc: Hlc) -> Hlc {
     } else {
         hlc
     }
-}
-
-/// Returns the rules for one of which a reading should have a usable value.
-fn required_rules(monitor: &Monitor) -> impl Iterator<Item = &Rule> {
-    let rules = monitor.active_rules().map(|(rule, _)| rule);
-    rules.filter(|rule| rule.is_scheduled || monitor.state.schedule.is_none())
-}
-
-/// Returns when the last sign of life arrived that had a value for any of the [`required_rules`].
-/// That of a probe must have one for all of its conditions.
-fn last_report(monitor: &Monitor, readings: &Readings) -> Option<Instant> {
-    let alive_at = readings.alive_at?;
-    if readings.is_probe && readings.unusable.is_some() {
-        return None;
-    }
-    let usable =
-        required_rules(monitor).map(|rule| Some(readings.last_usable(rule.key())?.instant));
-    let usable_at = usable.max().unwrap_or(Some(alive_at))?;
-    Some(usable_at.min(alive_at))
 }

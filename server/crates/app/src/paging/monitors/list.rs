@@ -4,7 +4,7 @@ use super::db;
 use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
 use super::monitor::{Monitor, Run};
 use super::patterns::PatternMonitors;
-use super::rules::{Rule, RuleState};
+use super::rules::{PROBE_KEY, Rule, RuleState};
 use super::state;
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::interop::translate::TOPICS;
@@ -152,9 +152,22 @@ impl<'a> Describer<'a> {
         channels.truncate(self.device_budget.max(MAX_LISTED_DEVICES));
         self.device_budget = self.device_budget.saturating_sub(channels.len());
 
+        let devices = self.load(sql, &channels)?;
+        self.summarize(pattern, devices, info, is_detailed);
+        Ok(())
+    }
+
+    /// Like [`Describer::summarize_devices`], for these `devices`.
+    pub(super) fn summarize(
+        &self,
+        pattern: &MonitorDefinition,
+        devices: Vec<Monitor>,
+        info: &mut MonitorInfo,
+        is_detailed: bool,
+    ) {
         let mut unseen = Vec::from_iter(pattern.conditions());
         info.devices.clear();
-        for mut device in self.load(sql, &channels)? {
+        for mut device in devices {
             unseen.retain(|condition| !device.state.verdicts.rules.contains_key(&*condition.key));
             info.devices.push(self.describe_row(&mut device));
         }
@@ -180,12 +193,12 @@ impl<'a> Describer<'a> {
             devices.retain(|device| device.state != MonitorState::Up);
             devices.truncate(MAX_LISTED_DEVICES);
         }
-        Ok(())
     }
 
     fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
         // Show a run that an outage excuses as such, before the monitor's timer has stored that.
         state::excuse(monitor, &self.outages);
+        state::age_values(monitor, &self.outages, self.now);
         let (state, problem) = status(monitor, self.now);
         let definition = &monitor.definition;
         let source = &definition.source;
@@ -253,7 +266,7 @@ fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
     let mut unknown = None;
     let mut is_recovering = false;
     for (rule, state) in monitor.active_rules() {
-        if state.is_some_and(|state| state.is_open) {
+        if state.is_some_and(|state| state.is_open || state.is_dismissed) {
             alerting.push(rule);
         }
         match state.and_then(|state| state.verdict.as_ref()) {
@@ -265,15 +278,18 @@ fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
     }
 
     let has_readings = !monitor.state.verdicts.rules.is_empty();
-    let no_data = match unknown.and_then(Rule::condition) {
-        Some(condition) if has_readings => {
+    let has_published = has_readings || !monitor.definition.source.is_explicit();
+    let spot = monitor.state.verdicts.blind.values().next();
+    let no_data = match (spot, unknown.and_then(Rule::condition)) {
+        (Some(spot), _) => Some(spot.text.clone()),
+        (None, Some(condition)) if has_published => {
             Some(format!("Waiting for a value for {}", condition.text))
         }
         _ => None,
     };
-    let no_data = monitor.state.verdicts.unusable.clone().or(no_data);
     let is_pending = !faults.is_empty() || monitor.state.failure.is_some();
-    let state = match state::state(monitor, now) {
+    let schedule_state = state::state(monitor, now);
+    let state = match schedule_state {
         MonitorState::Down => MonitorState::Down,
         _ if alerting.iter().any(|rule| !rule.is_warning) => MonitorState::Down,
         _ if !alerting.is_empty() => MonitorState::Warning,
@@ -284,13 +300,14 @@ fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
         _ if has_readings && monitor.state.schedule.is_none() => MonitorState::Up,
         state => state,
     };
-    let is_silent = monitor.state.is_down && !monitor.state.has_failed() && no_data.is_none();
-    if is_silent && !monitor.definition.source.is_job() {
-        faults.insert(0, "It has stopped reporting".to_owned());
+    let is_silent = schedule_state == MonitorState::Down && !monitor.state.has_failed();
+    if is_silent && spot.is_none() && !monitor.definition.source.is_job() {
+        let text = state::lack(monitor).map(|lack| format!("No recent {lack}"));
+        faults.insert(0, text.unwrap_or("It has stopped reporting".to_owned()));
     }
     let problem = if !faults.is_empty() {
         Some(faults.join("; "))
-    } else if is_recovering {
+    } else if is_recovering && spot.is_none() {
         Some("It is good again, and the alert resolves if it stays so".to_owned())
     } else if monitor.definition.is_probe() && !has_readings {
         Some("Waiting for the first check".to_owned())
@@ -308,14 +325,23 @@ fn describe_condition(
     let condition = rule.condition()?;
     let verdict = state.and_then(|state| state.verdict.as_ref());
     let fault = state.and_then(RuleState::fault);
+    // A good verdict needs evidence, which an unusable value or a failed check has withdrawn.
+    let verdicts = &monitor.state.verdicts;
+    let failed_check = verdicts.rules.get(PROBE_KEY).and_then(RuleState::fault);
+    let is_current = !verdicts.blind.contains_key(rule.key()) && failed_check.is_none();
     Some(ConditionInfo {
         condition: condition.text.clone(),
         field: condition.field.clone(),
+        function: condition
+            .function
+            .map(|function| function.name().to_owned()),
         operator: condition.operator.symbol().to_owned(),
         limit: condition.limit.clone(),
         is_warning: rule.is_warning || monitor.definition.warn.contains(condition),
         key: condition.key.to_string(),
-        holds: verdict.map(|verdict| verdict.holds),
+        holds: verdict
+            .map(|verdict| verdict.holds)
+            .filter(|holds| !holds || is_current),
         value: fault.map(|fault| fault.value.clone()),
         pattern: rule.pattern.clone(),
     })

@@ -3,15 +3,20 @@
 
 pub(crate) mod activity;
 mod add;
+mod blind;
 pub(crate) mod cache;
 mod changes;
 mod checks;
+pub(crate) mod clock_step;
 pub(crate) mod commands;
 mod condition;
+#[cfg(test)]
+mod condition_tests;
 mod cron;
 pub mod db;
 pub mod definition;
 mod faults;
+mod fields;
 mod judge;
 pub(crate) mod list;
 mod monitor;
@@ -20,8 +25,10 @@ pub(crate) mod patterns;
 pub(crate) mod pings;
 mod preview;
 pub(crate) mod probes;
+mod reading;
 pub(crate) mod readings;
 pub(crate) mod record;
 mod rules;
 pub(crate) mod state;
+mod syntax;
 mod timers;

@@ -1,12 +1,14 @@
 //! A monitor: its definition, what it has observed, and the rules that apply to it.
 
+use super::blind::BlindSpot;
+use super::condition::NoValue;
 use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
-use super::rules::{Rule, RuleState};
+use super::rules::{Rule, RuleState, is_default};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::protocol::delivery::RunStatus;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A monitor with the effect of the patterns that cover it. See
 /// [`super::patterns::PatternMonitors::complete`].
@@ -51,8 +53,16 @@ pub(crate) struct State {
 pub(crate) struct Verdicts {
     /// The state of each rule that has had a usable value, by the key of its alert.
     pub rules: BTreeMap<String, RuleState>,
-    /// If the latest reading had no usable value, a sentence that says so.
-    pub unusable: Option<String>,
+    /// The conditions that lack a usable value, by the same keys.
+    #[serde(skip_serializing_if = "is_default")]
+    pub blind: BTreeMap<String, BlindSpot>,
+    /// Whether the monitor has opened its alert for blind conditions, and the alert is unresolved.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_blind: bool,
+    /// The patterns with a schedule for whose conditions the channel has had a value. It stays their
+    /// device when these change.
+    #[serde(skip_serializing_if = "is_default")]
+    pub patterns: BTreeSet<String>,
     /// When the job first reported the [`State::failure`].
     #[serde(rename = "failed_ms")]
     pub failed_at: Timestamp,
@@ -82,7 +92,8 @@ impl State {
 
     /// Returns `true` if any of the monitor's alerts is unresolved.
     pub(crate) fn is_alerting(&self) -> bool {
-        self.is_down || self.verdicts.rules.values().any(|rule| rule.is_open)
+        let mut rules = self.verdicts.rules.values();
+        self.is_down || self.verdicts.is_blind || rules.any(|rule| rule.is_open)
     }
 
     /// Returns `true` if a run has ever been reported, as opposed to missed.
@@ -116,6 +127,18 @@ impl Monitor {
             let needs_no_field = self.definition.source == MonitorSource::Covered
                 && (rule.condition()).is_some_and(|condition| condition.field.is_none());
             (rule.pattern.is_none() || state.is_some() || needs_no_field).then_some((rule, state))
+        })
+    }
+
+    /// Returns the conditions that have a deadline of their own: those that came with the schedule
+    /// as expectations, and whose field the device has sent.
+    pub(crate) fn due_rules(&self) -> impl Iterator<Item = &Rule> {
+        let verdicts = &self.state.verdicts;
+        self.rules.iter().filter(|rule| {
+            let spot = verdicts.blind.get(rule.key());
+            let has_sent = verdicts.rules.contains_key(rule.key())
+                || spot.is_some_and(|spot| spot.cause == NoValue::Unusable);
+            has_sent && rule.is_scheduled && !rule.is_warning && !rule.is_probed()
         })
     }
 

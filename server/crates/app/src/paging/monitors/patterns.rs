@@ -7,7 +7,7 @@
 
 use super::db::{self, MonitorRow};
 use super::definition::{MonitorDefinition, MonitorSource};
-use super::monitor::Monitor;
+use super::monitor::{Monitor, Verdicts};
 use super::rules::Rule;
 use crate::context::usage::{self, StoredResource, StoredUsage};
 use crate::paging::alerts;
@@ -62,6 +62,11 @@ impl PatternMonitors {
         )
     }
 
+    /// Returns the monitors as if there were only `monitor`.
+    pub(super) fn only(&self, monitor: &MonitorDefinition) -> PatternMonitors {
+        PatternMonitors::new(vec![monitor.clone()], self.private.clone())
+    }
+
     pub(crate) fn patterns(&self) -> impl Iterator<Item = Pattern> {
         self.monitors.iter().map(|(pattern, _)| pattern.clone())
     }
@@ -90,9 +95,15 @@ impl PatternMonitors {
             MonitorSource::Pattern { .. } | MonitorSource::Forgotten => Vec::new(),
             _ => self.covering(&definition.channel),
         };
+        let mut schedulers = covering.clone();
+        schedulers.retain(|pattern| is_scheduled_by(pattern, &state.verdicts));
+        state.verdicts.patterns = (schedulers.iter())
+            .filter(|pattern| pattern.has_conditions())
+            .map(|pattern| pattern.channel.clone())
+            .collect();
         let scheduler = match definition.schedule {
             Some(_) => None,
-            None => (covering.iter().copied()).find(|pattern| pattern.schedule.is_some()),
+            None => schedulers.first().copied(),
         };
         state.set_schedule(scheduler.unwrap_or(&definition).schedule.as_ref(), now);
         if definition.source == MonitorSource::Covered {
@@ -108,7 +119,7 @@ impl PatternMonitors {
             for rule in pattern.rules() {
                 let rule = Rule {
                     pattern: Some(pattern.channel.clone()),
-                    is_probed: definition.is_probe(),
+                    check_lifetime_ms: definition.check_lifetime_ms(),
                     is_scheduled: scheduler.is_some_and(|other| other.channel == pattern.channel),
                     ..rule
                 };
@@ -117,6 +128,10 @@ impl PatternMonitors {
         }
         let states = &mut state.verdicts.rules;
         states.retain(|key, state| state.is_open || rules.iter().any(|rule| rule.key() == key));
+        state.verdicts.blind.retain(|key, _| {
+            let rule = rules.iter().find(|rule| rule.key() == key);
+            rule.is_some_and(|rule| rule.pattern.is_none() || states.contains_key(key))
+        });
         Monitor {
             definition,
             state,
@@ -152,6 +167,16 @@ impl PatternMonitors {
         }
         Ok(false)
     }
+}
+
+/// Returns `true` if a pattern has a schedule for the channel with these `verdicts`. One with
+/// conditions leaves out the channels that have never had a value for any, such as a bridge's own.
+fn is_scheduled_by(pattern: &MonitorDefinition, verdicts: &Verdicts) -> bool {
+    let mut conditions = pattern.conditions();
+    let is_device = !pattern.has_conditions()
+        || verdicts.patterns.contains(&pattern.channel)
+        || conditions.any(|condition| verdicts.rules.contains_key(&*condition.key));
+    is_device && pattern.schedule.is_some()
 }
 
 /// Adds a rule. If one with the same condition exists, they share its alert, and the stricter

@@ -11,9 +11,8 @@ use crate::accounts::ownership::check_reuse;
 use crate::context::{Caller, Result, Server};
 use crate::publish::submission::PublishFuture;
 use crate::publish::typed::CHAT_AGENTS;
-use hubbub_auth::records::Role;
 use hubbub_auth::{constant_time_eq, token_id_and_hash};
-use hubbub_broker::{AccountId, Login, Principal, TurnContext};
+use hubbub_broker::{Login, Principal, TurnContext};
 use hubbub_shared::clock;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
@@ -146,29 +145,13 @@ impl Server {
         self.store.query(tenant, find).await
     }
 
-    /// Returns whether a caller's messages are those of a program or of a person.
-    ///
-    /// A person uses a chat client, or has the role of a member or an admin. People also lend their
-    /// accounts to devices and scripts, which use mail, a broker's protocol or a restricted token.
+    /// Returns whether a caller's messages are those of a program, or of a person in a chat client.
     pub(crate) fn source_of(&self, caller: &Caller) -> Source {
-        let Some(client) = &caller.client else {
-            return Source::Other;
-        };
-        if caller.skips_monitor {
-            return Source::Other;
-        }
-        if matches!(client.format().name, "mqtt" | "nats" | "smtp") {
-            return Source::Program;
-        }
-
-        let role = |id: &AccountId| self.access.cache().account(&id.name).map(|own| own.role);
-        let role = caller.principal().account().and_then(role);
-        let is_person = matches!(role, Some(Role::Member | Role::Admin))
-            && !self.access.is_restricted(caller.login.as_deref());
-        if is_person || client.has_agent(&CHAT_AGENTS) {
-            Source::Other
-        } else {
-            Source::Program
+        match &caller.client {
+            Some(client) if !caller.skips_monitor && !client.has_agent(&CHAT_AGENTS) => {
+                Source::Program
+            }
+            _ => Source::Other,
         }
     }
 

@@ -1,21 +1,22 @@
-//! The reading by which `monitor add` shows its verdict at once.
+//! The readings by which `monitor add` shows its verdicts at once.
 
-use super::condition::Reading;
-use super::db::{self, MonitorRow};
+use super::db;
 use super::definition::MonitorDefinition;
 use super::monitor::Monitor;
+use super::reading::Reading;
 use super::readings::{Arrival, Readings};
 use crate::context::{OwnedCall, Result};
 use crate::history;
-use hubbub_auth::records::Role;
-use hubbub_shared::encoding::Payload;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use hubbub_shared::encoding::{Payload, lossy};
+use hubbub_shared::message::BASE64;
 use hubbub_shared::message::alert::{HEARTBEAT, STATE};
 use hubbub_shared::message::notification::TYPED;
-use hubbub_shared::names::Pattern;
+use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::protocol::delivery::ReadingInfo;
 use hubbub_shared::protocol::event::Message;
 use hubbub_shared::protocol::feedback::{Warning, WarningCode};
-use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SHORT_TEXT_BYTES};
+use hubbub_shared::protocol::limits::{MAX_MONITORS_PER_TENANT, MAX_SHORT_TEXT_BYTES};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::messages::channels;
 use std::collections::BTreeSet;
@@ -23,73 +24,68 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of the latest messages among which a usable reading is sought.
+/// The number of the latest messages among which usable values are sought.
 const SEARCHED_MESSAGES: usize = 20;
 
 /// For how long a pattern's monitor looks for the latest readings of its devices.
 const MAX_SEARCH_TIME: Duration = Duration::from_secs(5);
 
-/// A reading, judged by the rules of a monitor that is being added.
+/// The latest readings of a channel, judged by the rules of a monitor that is being added.
 pub(super) struct Preview {
+    /// The latest of them that has a usable value, or else the latest.
     pub reading: ReadingInfo,
-    /// Set unless the reading is known to [count](counts).
-    pub warning: Option<Warning>,
     readings: Readings,
 }
 
 impl Preview {
-    /// Finds the latest reading for a monitor's conditions in the history of a channel or a
-    /// pattern, preferably one with a usable value. Fails with `storage`.
+    /// Finds the latest value for each of a monitor's conditions in the history of a channel. For a
+    /// pattern, that is the channel with the latest usable value. Fails with `storage`.
     pub(super) async fn latest(
         call: &Arc<OwnedCall>,
         monitor: &MonitorDefinition,
         channel: &str,
     ) -> Result<Option<Preview>> {
-        let conditions = Vec::from_iter(monitor.conditions());
-        if conditions.is_empty() {
+        if !monitor.has_conditions() {
             return Ok(None);
         }
         let pattern = Pattern::parse(channel)?;
         let mut messages = history::recent(call, &pattern, SEARCHED_MESSAGES).await?;
-        messages.retain(|it| {
-            [STATE, HEARTBEAT, TYPED].map(|name| it.headers.get(name)) == [None, None, None]
-        });
+        messages.retain(is_reading);
 
-        let text = |message: &Message| Payload::Json(message.data.get()).to_text().into_owned();
-        let usable = messages.iter().rfind(|message| {
+        let now = clock::timestamp();
+        let shown = messages.iter().rfind(|message| {
             let text = text(message);
-            let reading = Reading::new(&text);
-            conditions.iter().any(|it| it.judge(&reading).is_some())
+            let reading = Reading::published(Payload::Text(&text));
+            (monitor.conditions()).any(|condition| condition.judge(&reading, now).is_ok())
         });
-        let Some(message) = usable.or(messages.last()) else {
+        let Some(shown) = shown.or(messages.last()) else {
             return Ok(None);
         };
-        let mut data = text(message);
+
+        let conditions = Vec::from_iter(monitor.conditions());
         let mut readings = Readings::default();
-        // A later reading that is still unsaved must not seem late.
-        let at = Arrival {
-            instant: clock::now(),
-            hlc: message.id.unwrap_or_default().hlc,
-        };
-        readings.judge(&conditions, &data, at);
+        for message in messages.iter().filter(|it| it.channel == shown.channel) {
+            // A later reading that is still unsaved must not seem late.
+            let at = Arrival {
+                instant: clock::now(),
+                hlc: message.id.unwrap_or_default().hlc,
+            };
+            let text = text(message);
+            readings.judge(&conditions, &Reading::published(Payload::Text(&text)), at);
+        }
+        // A fault that has ended before the monitor is added is none of its business.
+        for spans in readings.spans.values_mut() {
+            spans.drain(..spans.len() - 1);
+        }
+
+        let mut data = text(shown);
         data.truncate(data.floor_char_boundary(MAX_SHORT_TEXT_BYTES));
         let reading = ReadingInfo {
-            channel: message.channel.clone(),
-            at: message.time().unwrap_or_default(),
+            channel: shown.channel.clone(),
+            at: shown.time().unwrap_or_default(),
             data,
         };
-        let warning = (!counts(call, message).await?).then(|| {
-            WarningCode::NoEffect.saying(format!(
-                "this message is from {}, a person, so it may be no reading; a person's \
-                 messages count only over MQTT, NATS or mail, or with a restricted token",
-                message.from
-            ))
-        });
-        Ok(Some(Preview {
-            reading,
-            warning,
-            readings,
-        }))
+        Ok(Some(Preview { reading, readings }))
     }
 
     /// Runs one check of a probe. Fails with `too-many` if the system cannot create a thread.
@@ -103,95 +99,109 @@ impl Preview {
             at: clock::timestamp(),
             data: check.reading,
         };
-        Ok(Preview {
-            reading,
-            warning: None,
-            readings,
-        })
+        Ok(Preview { reading, readings })
     }
 
     /// Gives a verdict to each rule that has never had one, so that a bad value counts although it
     /// has arrived before its monitor.
     pub(super) fn apply(&self, monitor: &mut Monitor, now: Timestamp) {
+        // The monitor knows the values of its other rules better than the history does.
+        let verdicts = &monitor.state.verdicts;
+        let is_new =
+            |key: &str| !verdicts.rules.contains_key(key) && !verdicts.blind.contains_key(key);
         let mut readings = self.readings.clone();
-        let states = &monitor.state.verdicts.rules;
-        if !states.is_empty() {
-            // The monitor knows its latest reading better than the history does.
-            readings
-                .unusable
-                .clone_from(&monitor.state.verdicts.unusable);
-        }
-        readings.spans.retain(|key, _| !states.contains_key(&**key));
+        readings.spans.retain(|key, _| is_new(key));
+        readings.gaps.retain(|key, _| is_new(key));
         monitor.judge(&readings, |_| now);
     }
+
+    /// Returns `true` if the channel has had a usable value for any condition.
+    pub(super) fn has_value(&self) -> bool {
+        !self.readings.spans.is_empty()
+    }
 }
 
-/// Returns `true` if `message` is a device's. The history does not show whether a person's account
-/// was lent to one, but the channel's monitor may have judged this message.
-async fn counts(call: &Arc<OwnedCall>, message: &Message) -> Result<bool> {
-    let access = &call.server.access;
-    let role = access.cache().account(&message.from).map(|it| it.role);
-    if !matches!(role, Some(Role::Member | Role::Admin)) {
-        return Ok(true);
-    }
-    let channel = message.channel.clone();
-    let unsaved = &call.server.paging.activity.unsaved;
-    if unsaved.lock().contains_key(channel.as_str()) {
-        call.server.save_activity().await?;
-    }
-    let row = call.query(move |sql, _| db::find(sql, &channel)).await?;
-    let (Some(MonitorRow { state, .. }), Some(id)) = (row, message.id) else {
-        return Ok(false);
-    };
-    let mut rules = state.verdicts.rules.values();
-    Ok(state.judged_hlc == id.hlc || rules.any(|rule| rule.hlc == id.hlc))
+/// Returns `true` if a stored message is a device's reading. The text of one with a file is not.
+fn is_reading(message: &Message) -> bool {
+    let mut headers = [STATE, HEARTBEAT, TYPED, "attachment"].into_iter();
+    message.from != ClientName::hub().as_str()
+        && headers.all(|name| message.headers.get(name).is_none())
 }
 
-/// Judges the latest reading of each device of a pattern's monitor, because a leak sensor may not
-/// report again for hours. Unless the monitor `is_new`, it adds no devices, which may have been
-/// forgotten. Fails with `storage`.
-pub(super) async fn judge_devices(
+fn text(message: &Message) -> String {
+    let text = Payload::Json(message.data.get()).to_text();
+    if message.headers.get(BASE64.0).as_deref() == Some(BASE64.1)
+        && let Ok(bytes) = BASE64_STANDARD.decode(&*text)
+    {
+        return lossy::decode(&bytes).into_owned();
+    }
+    text.into_owned()
+}
+
+/// Returns the channels that are devices of a pattern. If it `adds_devices`, they include those
+/// that have messages, although they may have been forgotten. Fails with `storage`.
+pub(super) async fn device_names(
     call: &Arc<OwnedCall>,
-    monitor: &MonitorDefinition,
-    is_new: bool,
-) -> Result<()> {
-    let server = &call.server;
-    let pattern = Pattern::parse(&monitor.channel)?;
-    let prefix = pattern.literal_prefix().to_owned();
-    let mut names = BTreeSet::new();
-    if is_new {
-        let cached = server
-            .broker
-            .channels
-            .list_from(Bound::Included(&prefix), MAX_LIST_ROWS);
+    pattern: &str,
+    adds_devices: bool,
+) -> Result<BTreeSet<String>> {
+    let pattern = Pattern::parse(pattern)?;
+    let known = pattern.clone();
+    let known = call.query(move |sql, _| db::matching(sql, &known));
+    let mut names = BTreeSet::from_iter(known.await?);
+    if adds_devices {
+        let prefix = pattern.literal_prefix().to_owned();
+        let channels = &call.server.broker.channels;
+        let cached = channels.list_from(Bound::Included(&prefix), MAX_MONITORS_PER_TENANT);
         names.extend(cached.iter().map(|channel| channel.name.to_string()));
         let stored = call.query(move |sql, _| channels::with_messages(sql, &prefix, ""));
         names.extend(stored.await?.into_iter().map(|channel| channel.name));
-    } else {
-        let pattern = pattern.clone();
-        names.extend(
-            call.query(move |sql, _| db::matching(sql, &pattern))
-                .await?,
-        );
+    }
+    names.retain(|name| call.server.access.private.matches(&pattern, name));
+    Ok(names)
+}
+
+/// The latest readings of the devices of a pattern, which matter because a leak sensor may not
+/// report again for hours.
+pub(super) struct DevicePreviews {
+    /// Those of the channels that have had a usable value.
+    pub previews: Vec<Preview>,
+    /// Set if the time did not suffice for all channels.
+    pub warning: Option<Warning>,
+}
+
+impl DevicePreviews {
+    /// Judges the channels with these `names` by a pattern's monitor. Fails with `storage`.
+    pub(super) async fn latest(
+        call: &Arc<OwnedCall>,
+        monitor: &MonitorDefinition,
+        names: &BTreeSet<String>,
+    ) -> Result<DevicePreviews> {
+        let deadline = clock::now() + MAX_SEARCH_TIME;
+        let mut previews = Vec::new();
+        let mut warning = None;
+        for (index, name) in names.iter().enumerate() {
+            if clock::now() > deadline {
+                warning = Some(WarningCode::Incomplete.saying(format!(
+                    "only {index} of {} channels are judged now, and the others with their next \
+                     reading",
+                    names.len()
+                )));
+                break;
+            }
+            let preview = Preview::latest(call, monitor, name).await?;
+            previews.extend(preview.filter(Preview::has_value));
+        }
+        Ok(DevicePreviews { previews, warning })
     }
 
-    let deadline = clock::now() + MAX_SEARCH_TIME;
-    for name in names
-        .iter()
-        .filter(|name| server.access.private.matches(&pattern, name))
-    {
-        if let Some(preview) = Preview::latest(call, monitor, name).await?
-            && preview.warning.is_none()
-            && preview.readings.unusable.is_none()
-        {
-            let mut unsaved = server.paging.activity.unsaved.lock();
-            unsaved
-                .entry(name.as_str().into())
-                .or_insert(preview.readings);
+    /// Passes the readings to the monitors of their channels. Fails with `storage`.
+    pub(super) async fn record(&self, call: &OwnedCall) -> Result<()> {
+        for preview in &self.previews {
+            let mut unsaved = call.server.paging.activity.unsaved.lock();
+            let entry = unsaved.entry(preview.reading.channel.as_str().into());
+            entry.or_insert_with(|| preview.readings.clone());
         }
-        if clock::now() > deadline {
-            break;
-        }
+        call.server.save_activity().await
     }
-    server.save_activity().await
 }

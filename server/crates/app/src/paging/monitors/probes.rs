@@ -4,7 +4,6 @@
 //! 1998), so that only those of a lost server move. Each check has a thread of its own.
 
 use super::checks::{self, JudgedCheck};
-use super::condition::Reading;
 use super::definition::{MonitorDefinition, MonitorSchedule};
 use super::readings::Arrival;
 use super::rules::PROBE_KEY;
@@ -194,24 +193,10 @@ impl Server {
         check.await?
     }
 
-    /// Publishes a check's reading, and passes it to the channel's monitor. The conditions of
-    /// patterns see only that reading, because the body may be secret.
+    /// Publishes a check's reading, and passes it to the channel's monitor.
     async fn publish_check(&self, channel: &str, check: &mut JudgedCheck, at: Arrival) {
-        if check.has_answered {
-            let reading = Reading::new(&check.reading);
-            let definitions = self.effects.monitors.get(channel);
-            for condition in definitions.inherited(channel) {
-                if check
-                    .observations
-                    .iter()
-                    .all(|(key, _)| *key != condition.key)
-                {
-                    let observation = condition.judge(&reading);
-                    let observation = observation.map(|it| (condition.key.clone(), it));
-                    check.observations.extend(observation);
-                }
-            }
-        }
+        let definitions = self.effects.monitors.get(channel);
+        check.judge_inherited(definitions.inherited(channel), clock::timestamp());
         let unsaved = &self.paging.activity.unsaved;
         check.add_to(unsaved.lock().entry(channel.into()).or_default(), at);
 

@@ -1,9 +1,9 @@
 //! A bounded summary of the readings of one channel, from which its monitor is updated.
 
-use super::condition::{Condition, Observation, Reading};
+use super::condition::{Condition, NoValue, Observation};
+use super::reading::Reading;
 use hubbub_shared::clock;
 use hubbub_shared::message::id::Hlc;
-use hubbub_shared::names::quote;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
@@ -39,6 +39,15 @@ pub(crate) struct Span {
     pub end: Arrival,
 }
 
+/// Consecutive readings without a usable value for a condition.
+#[derive(Clone)]
+pub(crate) struct Gap {
+    pub start: Arrival,
+    pub cause: NoValue,
+    /// A sentence that says what has arrived.
+    pub text: String,
+}
+
 /// A summary of consecutive readings of one channel.
 #[derive(Clone, Default)]
 pub(crate) struct Readings {
@@ -50,32 +59,53 @@ pub(crate) struct Readings {
     pub alive_at: Option<Instant>,
     /// Whether any had a payload. An empty message, which clears an MQTT topic, adds no device.
     pub has_payload: bool,
-    /// If the last reading had no usable value, a sentence that says so.
-    pub unusable: Option<String>,
+    /// The gaps that follow the last usable values, by the key of their rule.
+    pub gaps: BTreeMap<Arc<str>, Gap>,
 }
 
 impl Readings {
-    /// Judges a published payload. Returns the number of `conditions` that fail.
-    pub(crate) fn judge(&mut self, conditions: &[&Condition], text: &str, at: Arrival) -> usize {
-        self.has_payload |= !text.is_empty();
-        let reading = Reading::new(text);
+    /// Judges a published reading. Returns the number of `conditions` that fail.
+    pub(super) fn judge(
+        &mut self,
+        conditions: &[&Condition],
+        reading: &Reading<'_>,
+        at: Arrival,
+    ) -> usize {
+        self.has_payload |= !reading.text().is_empty();
+        let now = clock::timestamp();
         let mut faults = 0;
-        let mut is_usable = false;
         for condition in conditions {
-            if let Some(observation) = condition.judge(&reading) {
-                is_usable = true;
-                faults += usize::from(!observation.holds);
-                self.observe(&condition.key, observation, at);
+            match condition.judge(reading, now) {
+                Ok(observation) => {
+                    faults += usize::from(!observation.holds);
+                    self.observe(&condition.key, observation, at);
+                }
+                Err(cause) => {
+                    let describe = || condition.describe_no_value(reading);
+                    self.observe_gap(&condition.key, cause, at, describe);
+                }
             }
         }
-        self.unusable = match conditions.first().map(|condition| &condition.field) {
-            Some(Some(field)) if !is_usable => Some(format!(
-                "The latest reading has no usable value for {field}"
-            )),
-            Some(None) if !is_usable => Some(format!("The latest reading is {}", quote(text))),
-            _ => None,
-        };
         faults
+    }
+
+    /// Takes note of a reading without a usable value for the rule with this key.
+    pub(super) fn observe_gap(
+        &mut self,
+        key: &Arc<str>,
+        cause: NoValue,
+        start: Arrival,
+        describe: impl FnOnce() -> String,
+    ) {
+        let known_cause = self.gaps.get(key).map(|gap| gap.cause);
+        let is_news = match cause {
+            NoValue::Unusable => known_cause != Some(cause),
+            NoValue::Missing => known_cause.is_none() && !self.spans.contains_key(key),
+        };
+        if is_news {
+            let text = describe();
+            self.gaps.insert(key.clone(), Gap { start, cause, text });
+        }
     }
 
     /// Returns the last reading that had a usable value for the rule with this key.
@@ -85,6 +115,7 @@ impl Readings {
 
     /// Adds an observation for the rule with this key.
     pub(crate) fn observe(&mut self, key: &Arc<str>, observation: Observation, at: Arrival) {
+        self.gaps.remove(key);
         let spans = self.spans.entry(key.clone()).or_default();
         match spans.last_mut() {
             Some(last) if last.observation.holds == observation.holds => {
@@ -103,8 +134,8 @@ impl Readings {
     }
 }
 
-/// Removes the shortest fault that has ended, with the good span before it. Any alert that it
-/// would have opened is opened by a longer one.
+/// Removes the shortest fault that has ended, with the good span before it. The fault before them
+/// then seems to last longer, so that no bad time is lost.
 fn drop_shortest_fault(spans: &mut Vec<Span>) {
     let faults = (1..spans.len() - 1).filter(|index| !spans[*index].observation.holds);
     let length = |index: &usize| spans[index + 1].start - spans[*index].start;

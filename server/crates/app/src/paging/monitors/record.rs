@@ -8,10 +8,12 @@ use super::db::{self, MonitorRow};
 use super::definition::MonitorDefinition;
 use super::monitor::{Monitor, State};
 use super::patterns::PatternMonitors;
+use super::reading::Reading;
 use super::readings::{Arrival, Readings};
 use super::rules::Rule;
-use super::state::{self, Signal, Step};
+use super::state::{self, Signal};
 use crate::paging::delivery::Wakeups;
+use crate::paging::health::liveness::Liveness;
 use crate::queues::job::Envelope;
 use hubbub_broker::Item;
 use hubbub_shared::message::Headers;
@@ -26,11 +28,11 @@ use std::time::Instant;
 pub(crate) enum Source {
     /// A ping URL.
     Ping,
-    /// A device or a program that is running now.
+    /// A device or a program that is running now, whatever its login.
     Program,
     /// The will of an MQTT client. It is a reading, but no sign of life.
     Will,
-    /// A person, or the hub on somebody's behalf, as with a schedule.
+    /// A person in a chat client, or the hub, also on somebody's behalf as with a schedule.
     Other,
 }
 
@@ -46,6 +48,7 @@ impl Source {
 pub(crate) fn messages(
     sql: &mut dyn Transaction,
     cache: &MonitorCache,
+    liveness: &Liveness,
     channel: &str,
     source: Source,
     messages: &[(Envelope, Item<'_>)],
@@ -57,6 +60,7 @@ pub(crate) fn messages(
         return Ok(());
     }
     let sql = sql.lock_hub()?;
+    let now = liveness.now(sql)?;
     let stored = db::find(sql, channel)?;
     let mut items = messages.iter().map(|(_, item)| item);
     let has_readings = items.any(|item| source.is_reading(item) && !item.payload.is_empty());
@@ -66,34 +70,35 @@ pub(crate) fn messages(
     {
         return Ok(());
     }
-    let now = hubbub_store::now(sql)?;
     let patterns = cache.current_patterns(sql)?;
     let mut change = Change::new(&patterns, channel, stored, now);
 
     let rules = change.monitor.rules.clone();
     let conditions = Vec::from_iter(rules.iter().filter_map(Rule::condition));
     for (envelope, item) in messages {
-        let monitor = &mut change.monitor;
-        let is_judged = source != Source::Ping || !monitor.definition.source.is_job();
+        let is_judged = source != Source::Ping || !change.monitor.definition.source.is_job();
+        let mut reported_at = now;
         if is_judged && source.is_reading(item) {
             let at = Arrival {
                 instant: clock::now(),
                 hlc: envelope.id.hlc,
             };
             let mut readings = Readings::default();
-            readings.judge(&conditions, &item.payload.to_text(), at);
-            readings.alive_at = Some(at.instant);
-            let reported_at = monitor.judge(&readings, |_| now);
+            readings.judge(&conditions, &Reading::published(item.payload), at);
+            readings.alive_at = (source != Source::Will).then_some(at.instant);
+            let report = change.judge(&patterns, &readings, now, |_| now);
             // The row is written anyway, so it can also tell which rules an earlier reading that is
             // still unsaved must leave alone.
             for key in readings.spans.keys() {
-                let state = monitor.state.verdicts.rules.entry(key.to_string());
+                let state = change.monitor.state.verdicts.rules.entry(key.to_string());
                 state.and_modify(|state| state.hlc = at.hlc);
             }
-            if reported_at.is_none() {
-                continue;
+            match report {
+                Some(at) => reported_at = at,
+                None => continue,
             }
         }
+        let monitor = &mut change.monitor;
         let headers = Headers::trusted(item.headers);
         let signal = match (headers.get(HEARTBEAT).as_deref(), source) {
             // A failure counts from any source, because its publisher could also open the alert
@@ -104,7 +109,7 @@ pub(crate) fn messages(
             (Some("success") | None, Source::Program) => Signal::Activity,
             _ => continue,
         };
-        change.is_urgent |= state::record(monitor, signal, item, now);
+        change.is_urgent |= state::record(monitor, signal, item, reported_at);
     }
     change.store(sql, &patterns, wakeups)
 }
@@ -113,16 +118,17 @@ pub(crate) fn messages(
 pub(super) fn readings(
     sql: &mut dyn HubLock,
     cache: &MonitorCache,
+    liveness: &Liveness,
     by_channel: &BTreeMap<String, Readings>,
     wakeups: &mut Wakeups,
 ) -> Result<(), Error> {
+    let now = liveness.now(sql)?;
+    let instant = clock::now();
     let patterns = cache.current_patterns(sql)?;
     let stored = db::load(sql, &Vec::from_iter(by_channel.keys().cloned()))?;
     let mut stored: HashMap<_, _> = (stored.into_iter())
         .map(|row| (row.definition.channel.clone(), row))
         .collect();
-    let now = hubbub_store::now(sql)?;
-    let instant = clock::now();
     let to_database_time = |at: Instant| now - instant.saturating_duration_since(at);
 
     let mut steady = Vec::new();
@@ -132,12 +138,11 @@ pub(super) fn readings(
             continue;
         }
         let mut change = Change::new(&patterns, channel, row, now);
-        let monitor = &mut change.monitor;
-        if monitor.definition.is_probe() != readings.is_probe {
+        if change.monitor.definition.is_probe() != readings.is_probe {
             continue;
         }
-        if let Some(at) = monitor.judge(readings, to_database_time) {
-            change.is_urgent |= state::record_activity(monitor, at, now);
+        if let Some(at) = change.judge(&patterns, readings, now, to_database_time) {
+            change.is_urgent |= state::record_activity(&mut change.monitor, at, now);
         }
         if change.is_steady() {
             steady.push(change.monitor);
@@ -153,8 +158,8 @@ struct Change {
     /// `None` for a channel that has no row yet.
     stored: Option<MonitorRow>,
     monitor: Monitor,
-    /// The next step of any rule before the change.
-    rule_step: Option<(Timestamp, Step)>,
+    /// When the next step of any rule was due before the change.
+    rule_due_at: Timestamp,
     /// Whether the monitor may have to act before its timer fires.
     is_urgent: bool,
 }
@@ -174,10 +179,32 @@ impl Change {
         let monitor = patterns.complete(row, now);
         Change {
             is_urgent: !stored.as_ref().is_some_and(|row| row.holds(&monitor)),
-            rule_step: state::next_rule_step(&monitor),
+            rule_due_at: rule_due_at(&monitor),
             stored,
             monitor,
         }
+    }
+
+    /// Judges `readings`, and returns the time of the report that they complete, if they do.
+    fn judge(
+        &mut self,
+        patterns: &PatternMonitors,
+        readings: &Readings,
+        now: Timestamp,
+        to_database_time: impl Fn(Instant) -> Timestamp,
+    ) -> Option<Timestamp> {
+        let known_rules = self.monitor.state.verdicts.rules.len();
+        self.monitor.judge(readings, &to_database_time);
+        // The first value for a pattern's condition brings its schedule.
+        if self.monitor.state.verdicts.rules.len() > known_rules {
+            let Monitor {
+                definition, state, ..
+            } = self.monitor.clone();
+            let completed = patterns.complete(MonitorRow { definition, state }, now);
+            self.is_urgent |= completed.state.schedule != self.monitor.state.schedule;
+            self.monitor = completed;
+        }
+        self.monitor.take_report(readings, now, to_database_time)
     }
 
     /// Returns `true` if nothing has changed but what [`db::update_times`] stores.
@@ -200,7 +227,7 @@ impl Change {
         let monitor = &mut self.monitor;
         if self.stored.is_some() {
             db::update(sql, &monitor.definition, &monitor.state)?;
-            self.is_urgent |= state::next_rule_step(monitor) != self.rule_step;
+            self.is_urgent |= rule_due_at(monitor) < self.rule_due_at;
         } else if monitor.is_obsolete() || !patterns.add_device(sql, monitor)? {
             return Ok(());
         }
@@ -209,4 +236,8 @@ impl Change {
         }
         Ok(())
     }
+}
+
+fn rule_due_at(monitor: &Monitor) -> Timestamp {
+    state::next_rule_step(monitor).map_or(Timestamp::MAX, |(due_at, _)| due_at)
 }

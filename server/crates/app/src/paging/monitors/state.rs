@@ -4,6 +4,7 @@
 //! outages and clock corrections, and [`next_step`] decides whether to open an alert, resolve one or
 //! keep waiting. Each rule has a state machine of its own, in [`super::rules`].
 
+use super::blind;
 use super::cron::CronSchedule;
 use super::db::{self, MonitorRow, TIMER_QUEUE};
 use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
@@ -15,7 +16,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::{HEARTBEAT, HEARTBEAT_KEY, RUN_ID};
+use hubbub_shared::message::alert::{BLIND_KEY, HEARTBEAT, HEARTBEAT_KEY, RUN_ID};
 use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
 use hubbub_shared::protocol::limits::{
     MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
@@ -32,8 +33,8 @@ const MAX_JITTER_MS: i64 = 60_000;
 /// exponential backoff makes the pause about as long as the outage.
 const MAX_BACKOFF_MS: i64 = 120_000;
 
-/// How long after its due time a probe's check may be recorded.
-const PROBE_DELAY_MS: i64 = 30_000;
+/// How long after its due time and its timeout a probe's check may be recorded.
+const PROBE_DELAY: Duration = Duration::from_secs(20);
 
 /// The event that a message reports to a monitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +60,10 @@ pub(crate) enum Step {
     OpenRule(String),
     /// Resolve the alert of the rule with this key.
     ResolveRule(String),
+    /// Open or update the alert for blind conditions.
+    OpenBlind,
+    /// Resolve that alert.
+    ResolveBlind,
     /// Resolve the alert with this key, because its rule or schedule no longer applies.
     Retire(String),
     /// Nothing until this time.
@@ -79,7 +84,7 @@ pub(super) fn record_activity(monitor: &mut Monitor, at: Timestamp, now: Timesta
 }
 
 /// Takes note that the alert with this key was resolved by hand, if it is the monitor's. The next
-/// missed deadline or bad reading opens it again.
+/// missed deadline or bad reading opens it again, and the monitor's state stays as it is.
 pub(crate) fn rearm(
     sql: &mut dyn HubLock,
     row: &mut MonitorRow,
@@ -92,14 +97,12 @@ pub(crate) fn rearm(
         state.is_down = false;
         state.armed_at = now;
         time_out_runs(state, now);
-    } else if let Some(rule) = state
-        .verdicts
-        .rules
-        .get_mut(key)
-        .filter(|rule| rule.is_open)
+    } else if key == BLIND_KEY && state.verdicts.is_blind {
+        state.verdicts.is_blind = false;
+    } else if let Some(rule) = state.verdicts.rules.get_mut(key)
+        && rule.is_open
     {
-        rule.is_open = false;
-        rule.verdict.take_if(|verdict| !verdict.holds);
+        rule.resolve(now);
     } else {
         return Ok(());
     }
@@ -129,9 +132,22 @@ pub(crate) fn catch_up(monitor: &mut Monitor, outages: &[Range<Timestamp>], now:
     for state in monitor.state.verdicts.rules.values_mut() {
         state.since = state.since.min(now);
     }
+    age_values(monitor, outages, now);
 
     if deadline(monitor).is_some_and(|at| at <= now) {
         excuse(monitor, outages);
+    }
+}
+
+/// Reverses the verdicts on values that have grown too old. After the last of the `outages`, the
+/// device first gets time to reconnect.
+pub(super) fn age_values(monitor: &mut Monitor, outages: &[Range<Timestamp>], now: Timestamp) {
+    let outage = outages.last().map(|last| until_reconnected(monitor, last));
+    let earliest = outage.map_or(Timestamp::EPOCH, |outage| outage.end);
+    for rule in &monitor.rules {
+        if let Some(state) = monitor.state.verdicts.rules.get_mut(rule.key()) {
+            state.age(rule, earliest, now);
+        }
     }
 }
 
@@ -223,23 +239,44 @@ pub(super) fn may_be_down(monitor: &Monitor) -> bool {
         || monitor.state.has_failed() && monitor.definition.source.is_channel()
 }
 
-/// Returns the earliest step of any rule, with its due time.
+/// Returns the earliest step that follows from the verdicts, with its due time.
 pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
-    let steps = monitor
-        .state
-        .verdicts
-        .rules
-        .iter()
-        .filter_map(|(key, state)| {
-            let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
-                return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
-            };
-            match state.opens_at(rule) {
-                Some(due_at) => Some((due_at, Step::OpenRule(key.clone()))),
-                None => Some((state.resolves_at(rule)?, Step::ResolveRule(key.clone()))),
-            }
-        });
-    steps.min_by_key(|(due_at, _)| *due_at)
+    let mut steps = Vec::from_iter(blind::next_step(monitor));
+    for (key, state) in &monitor.state.verdicts.rules {
+        let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
+            return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
+        };
+        if let Some(at) = state.opens_at(rule) {
+            steps.push((at, Step::OpenRule(key.clone())));
+        } else if let Some(at) = state.resolves_at(rule) {
+            steps.push((at, Step::ResolveRule(key.clone())));
+        }
+        steps.extend(state.expires_at().map(|at| (at, Step::Wait(at))));
+    }
+    steps.into_iter().min_by_key(|(due_at, _)| *due_at)
+}
+
+/// Returns what a device has not sent since its last report, to follow the word "no". Returns `None`
+/// if any message would do.
+pub(super) fn lack(monitor: &Monitor) -> Option<String> {
+    let verdicts = &monitor.state.verdicts;
+    let mut fields = Vec::new();
+    let mut is_sending = !verdicts.blind.is_empty();
+    for rule in monitor.due_rules() {
+        let state = verdicts.rules.get(rule.key());
+        if state.is_some_and(|state| state.fresh_at.is_some()) {
+            is_sending = true;
+        } else {
+            fields.extend(rule.condition().and_then(|it| it.field.as_deref()));
+        }
+    }
+    fields.dedup();
+    match fields[..] {
+        [] if is_sending => Some("usable reading".to_owned()),
+        [] => None,
+        _ if is_sending => Some(format!("usable value for {}", fields.join(", "))),
+        _ => Some(format!("reading with {}", fields.join(", "))),
+    }
 }
 
 /// Returns the text of the alert for a missed deadline. It gives a duration instead of a time,
@@ -249,10 +286,11 @@ fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
         let ms = deadline.ms_since(at).unsigned_abs();
         approximate_duration(Duration::from_millis(ms))
     };
-    if let Some(unusable) = &monitor.state.verdicts.unusable {
+    if let Some(lack) = lack(monitor).filter(|_| !monitor.definition.is_probe()) {
         let last = monitor.state.success_at;
         let since = since(last.unwrap_or(monitor.definition.created_at));
-        return format!("No usable reading for over {since}. {unusable}");
+        let text = format!("No {lack} for over {since}\n{}", blind::alert_text(monitor));
+        return text.trim_end().to_owned();
     }
     match (started_at(&monitor.state), monitor.state.success_at) {
         (_, at) if monitor.definition.is_probe() => format!(
@@ -332,9 +370,13 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
         }
         Step::OpenRule(key) | Step::ResolveRule(key) => {
             let state = monitor.state.verdicts.rules.entry(key.clone()).or_default();
-            state.is_open = matches!(step, Step::OpenRule(_));
-            state.unreported = None;
+            match monitor.rules.iter().find(|rule| rule.key() == key) {
+                Some(rule) if matches!(step, Step::OpenRule(_)) => state.open(rule, now),
+                _ => state.resolve(now),
+            }
         }
+        Step::OpenBlind => blind::report(monitor, now),
+        Step::ResolveBlind => monitor.state.verdicts.is_blind = false,
         Step::Wait(_) => {}
     }
 }
@@ -355,18 +397,40 @@ pub(crate) fn deadline(monitor: &Monitor) -> Option<Timestamp> {
     Some(earliest.add_ms(grace_ms(&monitor.state)))
 }
 
+/// Returns the deadline that a report `at` this time sets, if there is a schedule.
+pub(super) fn deadline_after(state: &State, at: Timestamp) -> Option<Timestamp> {
+    let due_at = match state.schedule.as_ref()?.every_s() {
+        Some(every_s) => at + Duration::from_secs(every_s),
+        None => due_after(state, at)?,
+    };
+    Some(due_at.add_ms(grace_ms(state)))
+}
+
+/// Returns `true` if somebody has resolved the alert for a missed deadline or a failed job, and no
+/// success has followed.
+fn is_dismissed(monitor: &Monitor) -> bool {
+    let state = &monitor.state;
+    let is_bad = |run: &Run| {
+        matches!(
+            run.status,
+            RunStatus::Missed | RunStatus::Failure | RunStatus::Timeout
+        )
+    };
+    let has_failed = !state.is_passing && state.runs.iter().any(is_bad);
+    has_failed && state.failure.is_none() && may_be_down(monitor)
+}
+
 /// Returns the state that lists show for a monitor's schedule.
 pub(crate) fn state(monitor: &Monitor, now: Timestamp) -> MonitorState {
-    let delay_ms = if monitor.definition.is_probe() {
-        PROBE_DELAY_MS
-    } else {
-        0
-    };
+    let probe = monitor.definition.source.probe();
+    let delay = probe.map_or(Duration::ZERO, |probe| probe.timeout() + PROBE_DELAY);
     if monitor.state.is_down {
         MonitorState::Down
     } else if started_at(&monitor.state).is_some() {
         MonitorState::Running
-    } else if expected_at(&monitor.state).is_some_and(|at| at.add_ms(delay_ms) <= now) {
+    } else if is_dismissed(monitor) {
+        MonitorState::Down
+    } else if expected_at(&monitor.state).is_some_and(|at| at + delay <= now) {
         MonitorState::Late
     } else if monitor.state.is_passing {
         MonitorState::Up

@@ -1,16 +1,18 @@
 //! Handles the due timers of monitors.
 
+use super::blind;
 use super::cache::MonitorCache;
 use super::db;
 use super::monitor::Monitor;
 use super::patterns::PatternMonitors;
+use super::rules::{PROBE_KEY, WARNING_PRIORITY};
 use super::state::{self, Step};
 use crate::context::{Result, Server, SqlResult};
-use crate::paging::health::liveness;
+use crate::paging::health::{liveness, unchecked};
 use crate::paging::hub_message::HubMessage;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::message::alert::{self as header, AlertState, HEARTBEAT_KEY};
+use hubbub_shared::message::alert::{self as header, AlertState, BLIND_KEY, HEARTBEAT_KEY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
 use hubbub_store::queue::{self, Job};
@@ -20,6 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const LOOKAHEAD: Duration = Duration::from_secs(60);
+/// How long a probe's alert for missing checks is put off. It exceeds [`LOOKAHEAD`], or two such
+/// timers would keep making each other due.
+const LAPSE_RECHECK: Duration = Duration::from_secs(300);
 const MAX_MOVED_TIMERS: usize = 64;
 /// The priority of a resolution, for which phones make no sound.
 const RESOLUTION_PRIORITY: u8 = 2;
@@ -62,7 +67,10 @@ impl Server {
                         db::delete(sql, &monitor.definition.channel)?;
                     }
                     Step::Wait(until) => db::set_timer(sql, &monitor.definition, Some(until))?,
-                    step => messages.push(monitor_message(&cache, &monitor, step)),
+                    Step::Open(_) if is_lapse_reported(sql, &monitor)? => {
+                        db::set_timer(sql, &monitor.definition, Some(now + LAPSE_RECHECK))?;
+                    }
+                    step => messages.push(monitor_message(&cache, &monitor, step, now)),
                 }
             }
             if messages.is_empty() {
@@ -72,6 +80,16 @@ impl Server {
         });
         handle.await
     }
+}
+
+/// Returns `true` if a monitor is a probe whose missing checks need no alert of their own, because
+/// the hub has reported its own fault, or the address is known to be down.
+fn is_lapse_reported(sql: &mut dyn HubLock, monitor: &Monitor) -> SqlResult<bool> {
+    if !monitor.definition.is_probe() {
+        return Ok(false);
+    }
+    let probe = monitor.state.verdicts.rules.get(PROBE_KEY);
+    Ok(probe.is_some_and(|rule| rule.is_open) || unchecked::is_reported(sql)?)
 }
 
 /// Sets the timers that would fire within [`LOOKAHEAD`] to their monitors' current deadlines. Moving
@@ -88,8 +106,16 @@ fn move_upcoming_timers(
 }
 
 /// Returns the message that carries out a monitor's `step`.
-fn monitor_message(cache: &Arc<MonitorCache>, monitor: &Monitor, step: Step) -> HubMessage {
-    let item = alert_item(monitor, &step);
+fn monitor_message(
+    cache: &Arc<MonitorCache>,
+    monitor: &Monitor,
+    step: Step,
+    now: Timestamp,
+) -> HubMessage {
+    let mut item = alert_item(monitor, &step);
+    if step == Step::OpenBlind {
+        (item.headers).set(header::MEMBERS, &blind::members(monitor, now));
+    }
     // The text of a failure is the job's output, which must not appear to come from the hub.
     let is_relayed = matches!(step, Step::Open(_)) && monitor.state.failure.is_some();
     let channel = monitor.definition.channel.clone();
@@ -134,6 +160,15 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
             };
             (HEARTBEAT_KEY, (format!("{name} is up"), text.to_owned()))
         }
+        Step::OpenBlind => {
+            priority = WARNING_PRIORITY;
+            let title = format!("{name} cannot be judged");
+            (BLIND_KEY, (title, blind::alert_text(monitor)))
+        }
+        Step::ResolveBlind => {
+            let text = "No condition lacks usable values any longer".to_owned();
+            (BLIND_KEY, (format!("{name} is judged again"), text))
+        }
         Step::Retire(key) => {
             let title = format!("{name}: the monitor was changed or deleted");
             let text = "This alert no longer applies";
@@ -155,7 +190,7 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
     };
 
     let (state, priority) = match step {
-        Step::Open(_) | Step::OpenRule(_) => (AlertState::Open, priority),
+        Step::Open(_) | Step::OpenRule(_) | Step::OpenBlind => (AlertState::Open, priority),
         _ => (AlertState::Resolved, RESOLUTION_PRIORITY),
     };
     let mut headers = Headers::default();

@@ -115,6 +115,12 @@ impl Alert {
         self.headers().get(header::MONITOR).is_some()
     }
 
+    /// Returns `true` if the alert neither repeats nor escalates, because it only says that a monitor
+    /// lacks usable values.
+    pub(crate) fn notifies_once(&self) -> bool {
+        self.key == header::BLIND_KEY && self.has_monitor_header()
+    }
+
     /// Returns `true` if a monitor has resolved its own alert within [`MAX_BRIEF_FAULT`], as after
     /// a single bad reading. Its first pages are still sent, or nobody would learn of the fault.
     pub(crate) fn is_brief_fault(&self) -> bool {
