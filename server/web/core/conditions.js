@@ -153,7 +153,9 @@ export function describeCondition(info, isProbe) {
 
 /** @param {string} text */
 function quote(text) {
-  if (/^-?\w([\w.-]*\w)?$/.test(text) && text !== "contains" && text !== "not") return text;
+  // Without quotes, the hub would take `1-9` for a range.
+  const isWord = /^-?\w([\w.-]*\w)?$/.test(text) && !/^(contains|not|-?[\d.]+--?[\d.]+)$/.test(text);
+  if (isWord) return text;
   return text.includes('"') ? `'${text}'` : `"${text}"`;
 }
 

@@ -11,6 +11,7 @@ simulate!(
     probe_needs_two_good_checks,
     alert_that_returns_takes_longer_to_resolve,
     setting_the_clock_changes_no_tolerance,
+    setting_the_clock_forward_pages_nobody_early,
     downtime_is_no_evidence_against_a_site,
     job_stays_down_when_its_alert_is_resolved_by_hand,
 );
@@ -47,12 +48,16 @@ fn site_that_mostly_fails_opens_one_alert(world: &World) {
 
 fn site_that_fails_in_two_ways_by_turns_opens_an_alert(world: &World) {
     let mut f = Fixture::start(world.hub());
-    for status in [502, 200].repeat(6) {
-        Receiver.respond_once("shop", Response::Status(status), "Sorry");
+    let hook = f.pager("shop", "hook", "repeat=1h");
+    for (status, body) in [(502, ""), (502, ""), (200, "Sorry"), (200, "Cart")].repeat(5) {
+        Receiver.respond_once("shop", Response::Status(status), body);
     }
     probe(&mut f, "shop", r#"expect="body not contains Sorry""#);
-    world.advance(8 * MINUTE);
+    world.advance(3 * MINUTE);
     assert_eq!(f.unresolved(), ["shop body-should-not-contain-Sorry"]);
+    // No two checks in a row are good.
+    world.advance(16 * MINUTE);
+    assert_eq!(f.sent(&hook).len(), 1);
 }
 
 fn probe_needs_two_good_checks(world: &World) {
@@ -104,6 +109,18 @@ fn setting_the_clock_changes_no_tolerance(world: &World) {
     assert_eq!(f.unresolved(), NOTHING);
     world.advance(30 * SECOND);
     assert_eq!(f.unresolved().len(), 3);
+}
+
+fn setting_the_clock_forward_pages_nobody_early(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hooks = f.escalation("ops", "repeat=10m", [("0s", "first"), ("10m", "second")]);
+    f.run("alert open ops fire");
+    world.advance(5 * SECOND);
+    world.jump_clock(3700);
+    world.fast_forward(9 * MINUTE);
+    assert_eq!(hooks.each_ref().map(|hook| f.sent(hook).len()), [1, 0]);
+    world.advance(MINUTE + 5 * SECOND);
+    assert_eq!(hooks.each_ref().map(|hook| f.sent(hook).len()), [1, 1]);
 }
 
 fn downtime_is_no_evidence_against_a_site(world: &World) {

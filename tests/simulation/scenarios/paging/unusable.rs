@@ -14,6 +14,7 @@ simulate!(
     each_expectation_has_its_own_deadline,
     pattern_minds_only_the_devices_that_have_had_a_value,
     device_keeps_its_schedule_when_the_pattern_gets_other_conditions,
+    new_limit_does_not_revive_a_dead_sensor,
     blind_warning_of_a_probe_does_not_quote_the_body,
     value_ages_between_readings,
     long_body_is_judged_although_it_becomes_a_file,
@@ -146,6 +147,33 @@ fn device_keeps_its_schedule_when_the_pattern_gets_other_conditions(world: &Worl
     f.run(r#"monitor add home.* expect="water_leak == false""#);
     world.advance(5 * SECOND);
     assert_eq!(f.unresolved(), ["home.sink heartbeat"]);
+}
+
+fn new_limit_does_not_revive_a_dead_sensor(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.pager(">", "hook", "repeat=1d");
+    f.run(r#"monitor add room.* expect="t < 5" every=10m"#);
+    f.run(r#"monitor add cellar expect="t < 5""#);
+    let send = |f: &Fixture, reading| {
+        for topic in ["room/a", "cellar"] {
+            f.reading(world, topic, reading);
+        }
+    };
+    send(&f, r#"{"t":1}"#);
+    send(&f, r#"{"t":null}"#);
+    world.fast_forward(HOUR + MINUTE);
+    assert_eq!(f.sent(&hook).len(), 2);
+
+    for monitor in ["room.*", "cellar"] {
+        f.run(&format!(r#"monitor add {monitor} expect="t < 6""#));
+    }
+    send(&f, r#"{"t":null}"#);
+    world.fast_forward(2 * HOUR);
+    assert_eq!(f.unresolved(), ["cellar no-data", "room.a heartbeat"]);
+    assert_eq!(f.sent(&hook), NOTHING);
+    send(&f, r#"{"t":1}"#);
+    world.advance(3 * SECOND);
+    assert_eq!(f.unresolved(), NOTHING);
 }
 
 fn blind_warning_of_a_probe_does_not_quote_the_body(world: &World) {

@@ -5,6 +5,7 @@
 mod check;
 mod record;
 
+use crate::fixture::Fixture;
 use hubbub_simulation::{Hub, MINUTE, World, migrated_schema};
 use hubbub_tests::Backend;
 use hubbub_tests::client::brokers::Connect;
@@ -56,7 +57,7 @@ mod sqlite {
     on_backend!(Sqlite: #[ignore = "slow system test"] recorder_works);
     on_backend!(Sqlite: tokens_that_a_ban_had_disabled_stay_dead, rotations_note_the_upgrade);
     on_backend!(Sqlite: devices_keep_their_retention, changes_of_behavior_are_announced);
-    on_backend!(Sqlite: old_changes_of_alerts_get_their_header);
+    on_backend!(Sqlite: old_changes_of_alerts_get_their_header, device_without_data_is_not_up);
 }
 
 mod postgres {
@@ -68,6 +69,7 @@ mod postgres {
         #[ignore = "system test"] devices_keep_their_retention,
         #[ignore = "system test"] changes_of_behavior_are_announced,
         #[ignore = "system test"] old_changes_of_alerts_get_their_header,
+        #[ignore = "system test"] device_without_data_is_not_up,
         #[ignore = "system test"] rotations_note_the_upgrade
     );
 }
@@ -128,6 +130,22 @@ fn tokens_that_a_ban_had_disabled_stay_dead(backend: Backend) {
     World::run_on_dump(backend, file.path(), |world| {
         let ids = world.sql("SELECT id FROM token WHERE id LIKE 'x%' ORDER BY id");
         assert_eq!(ids, ["xother", "xown"]);
+    });
+}
+
+/// In 0.5.0, a monitor noted an unusable reading once, and not for each condition.
+fn device_without_data_is_not_up(backend: Backend) {
+    let path = fixtures_dir().join("0.5.0").join(file_name(backend));
+    let dump = std::fs::read_to_string(path).unwrap();
+    let unusable = r#"false}},"unusable":"The latest reading has no usable value for leak""#;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, dump.replace(r#"false}},"unusable":null"#, unusable)).unwrap();
+    World::run_on_dump(backend, file.path(), |world| {
+        world.suspend(RECORDING_TIME + MINUTE);
+        let mut f = Fixture::start(world.hub());
+        assert_eq!(f.monitor_state("lab.leaks.sink"), "no-data");
+        f.run(r#"publish lab.leaks.sink {"leak":false}"#);
+        assert_eq!(f.monitor_state("lab.leaks.sink"), "up");
     });
 }
 

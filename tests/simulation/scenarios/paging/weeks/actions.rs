@@ -410,9 +410,9 @@ impl Week<'_> {
                 self.silences.clear();
                 self.observe();
                 world.jump_clock(jump_s);
-                // The hub cannot tell a jump from time that has passed.
+                // A jump back may start further steps early.
                 for alert in self.alerts.values_mut() {
-                    alert.escalation.elapsed += seconds(jump_s.abs());
+                    alert.escalation.elapsed += seconds(-jump_s.min(0));
                 }
                 world.advance(6 * SECOND);
             }

@@ -114,7 +114,7 @@ impl Original<'_> {
 
     /// Removes the text from a failure that has not opened the monitor's alert yet.
     pub(crate) fn clear_monitor(&self, sql: &mut dyn HubLock) -> Result<(), Error> {
-        if let Some(failure) = monitors::state::reported_failure(&self.item)
+        if let Some(failure) = monitors::texts::reported_failure(&self.item)
             && let Some(mut monitor) = monitors::db::find(sql, self.channel)?
             && monitor.state.failure == Some(failure)
         {

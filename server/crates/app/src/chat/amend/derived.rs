@@ -210,7 +210,7 @@ impl AlertContent {
             key: alert::HEARTBEAT_KEY.to_owned(),
             alert_id: None,
             sender: String::new(),
-            text: monitors::state::failure_alert_text(&monitors::state::reported_failure(item)?),
+            text: monitors::texts::failure_alert_text(&monitors::texts::reported_failure(item)?),
             title: String::new(),
         })
     }

@@ -34,6 +34,8 @@ impl Server {
         let handle = store.transact_without_fsync(move |sql| {
             sql.set_urgency(Urgency::Critical)?;
             let sql = sql.lock_hub()?;
+            // A step of the clock makes timers due, and must be accounted for first.
+            delivery.liveness.now(sql)?;
             let rotations: Vec<_> = timers.iter().filter_map(hand_over::rotation_of).collect();
             if !rotations.is_empty() {
                 // If the clock is later set back, this stamp reveals it, and the timers fire again.

@@ -97,7 +97,8 @@ impl Liveness {
         let drift_ms = self.drift_ms(alive_at, now);
         *self.latest_tick.lock() = Some((now, clock::now()));
         if drift_ms > MAX_GAP_MS {
-            monitors::clock_step::shift(sql, drift_ms)?;
+            log::warn!(seconds = drift_ms / 1000; "the database clock was set forward");
+            advance(sql, now, drift_ms)?;
         }
         let step_ms = alive_at.ms_since(now);
         if step_ms > MAX_GAP_MS {
@@ -170,6 +171,22 @@ pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<Timestamp>>, Error>
     let select = "SELECT start_ms, end_ms FROM outage ORDER BY end_ms";
     let rows = sql.query(select, &[])?;
     Ok(rows.into_iter().map(|(start, end)| start..end).collect())
+}
+
+/// Corrects the stored times after the clock was set forward by `step_ms`, so that no tolerance ends
+/// and no alert pages early.
+fn advance(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Error> {
+    monitors::clock_step::shift(sql, step_ms)?;
+    let stepped_at = now.sub_ms(step_ms);
+    for statement in [
+        "UPDATE alert SET paging_since_ms = paging_since_ms + $2
+            WHERE resolved_ms IS NULL AND acked_ms IS NULL AND paging_since_ms BETWEEN 1 AND $1",
+        "UPDATE alert_delivery SET updated_ms = updated_ms + $2
+            WHERE updated_ms <= $1 AND alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)",
+    ] {
+        sql.execute(statement, &[&stepped_at, &step_ms])?;
+    }
+    Ok(())
 }
 
 /// Corrects the stored times after the clock was set back by `step_ms`. Makes the timers of alerts,

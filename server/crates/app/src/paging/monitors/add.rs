@@ -9,6 +9,7 @@ use super::list::Describer;
 use super::monitor::{Monitor, State};
 use super::patterns::PatternMonitors;
 use super::preview::{DevicePreviews, Preview, device_names};
+use super::rules::RuleState;
 use super::{changes, faults, options, state};
 use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
@@ -152,6 +153,7 @@ impl Request {
         if old_address != address {
             state.verdicts.rules.retain(|_, rule| rule.is_open);
             state.verdicts.blind.clear();
+            state.verdicts.checks = RuleState::default();
         }
         MonitorRow { definition, state }
     }

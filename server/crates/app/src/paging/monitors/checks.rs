@@ -4,7 +4,7 @@ use super::condition::{Condition, NoValue, Observation, Operator};
 use super::definition::MonitorDefinition;
 use super::reading::{Reading, boolean, number};
 use super::readings::{Arrival, Readings};
-use super::rules::{CERTIFICATE_KEY, PROBE_KEY};
+use super::rules::{CERTIFICATE_KEY, OK_KEY, PROBE_KEY};
 use super::syntax::STATUSES;
 use crate::context::Result;
 use crate::paging::time::certificate_notice;
@@ -44,6 +44,8 @@ pub(super) struct JudgedCheck {
     pub reading: String,
     /// Whether the address has answered properly. Otherwise the conditions are suspended.
     has_answered: bool,
+    /// See [`ProbeReading::ok`].
+    is_ok: bool,
     observations: Vec<(Arc<str>, Observation)>,
     /// The warnings that have found no usable value, each with a sentence that says so.
     gaps: Vec<(Arc<str>, String)>,
@@ -56,6 +58,11 @@ impl JudgedCheck {
         for (key, observation) in &self.observations {
             readings.observe(key, observation.clone(), at);
         }
+        let ok = Observation {
+            holds: self.is_ok,
+            ..Observation::default()
+        };
+        readings.observe(&OK_KEY.into(), ok, at);
         for (key, text) in &self.gaps {
             readings.observe_gap(key, NoValue::Unusable, at, || text.clone());
         }
@@ -220,6 +227,7 @@ pub(super) fn judge(
     let mut check = JudgedCheck {
         reading: reading.to_json(),
         has_answered: reading.ok,
+        is_ok: reading.ok,
         observations: vec![(PROBE_KEY.into(), observe_fault(error))],
         gaps: Vec::new(),
     };
@@ -268,6 +276,7 @@ pub(super) fn judge(
             .push((condition.key.clone(), observation));
     }
     check.reading = reading.to_json();
+    check.is_ok = reading.ok;
     check
 }
 

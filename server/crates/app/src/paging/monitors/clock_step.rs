@@ -14,7 +14,7 @@ pub(crate) fn shift(sql: &mut dyn HubLock, step_ms: i64) -> Result<(), Error> {
         if row.state.failure.is_some() {
             verdicts.failed_at = verdicts.failed_at.add_ms(step_ms);
         }
-        for rule in verdicts.rules.values_mut() {
+        for rule in verdicts.rules.values_mut().chain([&mut verdicts.checks]) {
             rule.shift(step_ms);
         }
         for spot in verdicts.blind.values_mut() {

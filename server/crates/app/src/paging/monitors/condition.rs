@@ -172,7 +172,7 @@ impl Condition {
         } else if is_cut {
             None
         } else {
-            let operand = self.operand(value);
+            let operand = self.operand(value, field.is_none());
             operand.and_then(|operand| self.judge_operand(&operand, now))
         };
         observation.ok_or(NoValue::Unusable)
@@ -215,14 +215,17 @@ impl Condition {
     }
 
     /// Returns the text that is compared with the limit, or `None` if `value` has the wrong shape.
-    fn operand<'a>(&self, value: RawValue<'a>) -> Option<Cow<'a, str>> {
+    fn operand<'a>(&self, value: RawValue<'a>, is_whole: bool) -> Option<Cow<'a, str>> {
+        let is_text = is_whole || value.0.starts_with('"');
         let length = match (self.function, value.scalar()) {
             (Some(Function::Length), None) => {
                 let mut count = 0;
                 value.for_each_entry(|_, _| count += 1).ok()?;
                 count
             }
-            (Some(Function::Length), Some(text)) if text.is_empty() || !is_placeholder(&text) => {
+            (Some(Function::Length), Some(text))
+                if is_text && (text.is_empty() || !is_placeholder(&text)) =>
+            {
                 text.chars().count()
             }
             (Some(Function::Length), Some(_)) => return None,

@@ -203,6 +203,7 @@ fn placeholders_are_unusable_unless_the_condition_names_them() {
 #[test]
 fn only_a_partial_update_lacks_a_field() {
     for (payload, expected) in [
+        ("", NoValue::Missing),
         (r#"{"b":1}"#, NoValue::Missing),
         (r#"{"a":{"u":1}}"#, NoValue::Missing),
         (r#"{"a":null}"#, NoValue::Unusable),
@@ -259,7 +260,7 @@ fn numbers_are_read_as_devices_write_them() {
         "1 234",
         "10:30",
         "2027-01-15",
-        "0x1F",
+        "0xFF",
         "3 of 5",
     ] {
         check(payload, &[("> 0", None)]);
@@ -313,6 +314,7 @@ fn sets_of_statuses() {
         r#"{"status":502,"word":"ok"}"#,
         &[
             ("status != 5xx", Some(false)),
+            ("status != '5xx'", Some(false)),
             ("status != 500-599", Some(false)),
             ("status == 2XX, 502", Some(true)),
             ("status == 200,401", Some(false)),
@@ -324,14 +326,15 @@ fn sets_of_statuses() {
 #[test]
 fn lengths() {
     check(
-        r#"{"none":[],"two":[[1,2],{"a":","}],"my map":{"a":1},"text":"Büro","gone":null}"#,
+        r#"{"none":[],"two":[[1,2],{"a":","}],"my map":{"a":1},"text":"Büro","gone":null,"no":false}"#,
         &[
             ("length(none) == 0", Some(true)),
             ("length(two) == 2", Some(true)),
             ("length('my map') < 1", Some(false)),
             ("length(text) == 4", Some(true)),
-            ("length() == 5", Some(true)),
+            ("length() == 6", Some(true)),
             ("length(gone) == 0", None),
+            ("length(no) > 0", None),
         ],
     );
 }
@@ -365,6 +368,9 @@ fn misunderstandings_are_refused_with_advice_but_still_load() {
         ("age(seen) == 1h", "age(last_seen) < 1h"),
         ("disks.*.ok == true", "sensors.0.temperature"),
         ("status == any(200, 401)", "200,401"),
+        ("state != error,fault", "state != error and"),
+        ("state != error AND fault", "state != error and"),
+        ("code != 1-9", "code >= 1 and"),
         ("state != *error*", "contains"),
         ("name contains ''", "length(name) > 0"),
     ] {

@@ -4,7 +4,7 @@ use super::blind::BlindSpot;
 use super::condition::NoValue;
 use super::monitor::{Monitor, Verdicts};
 use super::readings::{Gap, Readings};
-use super::rules::Rule;
+use super::rules::{OK_KEY, PROBE_KEY, Rule, RuleState};
 use super::state;
 use hubbub_shared::message::id::Hlc;
 use hubbub_shared::{Timestamp, clock};
@@ -43,9 +43,50 @@ impl Monitor {
             }
         }
 
+        if readings.is_probe {
+            self.judge_checks(readings, &to_database_time);
+        }
+
         let latest = (self.active_rules()).map(|(rule, _)| readings.last_usable(rule.key()));
         let complete_hlc = latest.map(|at| at.map_or(Hlc::ZERO, |at| at.hlc)).min();
         self.state.judged_hlc = judged_hlc.max(complete_hlc.unwrap_or_default());
+    }
+
+    /// Applies what follows from a probe's checks as a whole, once each rule has judged them.
+    fn judge_checks(
+        &mut self,
+        readings: &Readings,
+        to_database_time: impl Fn(Instant) -> Timestamp,
+    ) {
+        let Some(probe_rule) = self.rules.iter().find(|rule| rule.key() == PROBE_KEY) else {
+            return;
+        };
+        let Verdicts { rules, checks, .. } = &mut self.state.verdicts;
+        for span in readings.spans.get(OK_KEY).into_iter().flatten() {
+            let period = to_database_time(span.start)..to_database_time(span.end.instant);
+            checks.observe(probe_rule, span, period);
+        }
+
+        // A site may fail in several ways by turns, none of which lasts long enough by itself.
+        let has_lasted = checks.unreported.take().is_some();
+        let errors = self.rules.iter().filter(|rule| !rule.is_warning);
+        let mut keys = errors.map(Rule::key).filter(|key| rules.contains_key(*key));
+        let is_known = |key: &str| rules[key].is_open || rules[key].unreported.is_some();
+        if keys.clone().any(is_known) {
+            *checks = RuleState::default();
+        } else if has_lasted
+            && let Some(key) = keys.find(|key| rules[*key].fault().is_some())
+            && let Some(state) = rules.get_mut(key)
+        {
+            state.report();
+        }
+
+        // A failed check interrupts the good checks that would resolve another alert.
+        if rules.get(PROBE_KEY).and_then(RuleState::fault).is_some() {
+            for state in rules.values_mut().filter(|state| state.is_open) {
+                state.verdict.take_if(|verdict| verdict.holds);
+            }
+        }
     }
 
     /// Returns the time of the report that judged `readings` complete, if they do.

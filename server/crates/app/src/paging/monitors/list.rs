@@ -5,7 +5,7 @@ use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
 use super::monitor::{Monitor, Run};
 use super::patterns::PatternMonitors;
 use super::rules::{PROBE_KEY, Rule, RuleState};
-use super::state;
+use super::{state, texts};
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::interop::translate::TOPICS;
 use crate::paging::health::liveness;
@@ -302,7 +302,7 @@ fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
     };
     let is_silent = schedule_state == MonitorState::Down && !monitor.state.has_failed();
     if is_silent && spot.is_none() && !monitor.definition.source.is_job() {
-        let text = state::lack(monitor).map(|lack| format!("No recent {lack}"));
+        let text = texts::lack(monitor).map(|lack| format!("No recent {lack}"));
         faults.insert(0, text.unwrap_or("It has stopped reporting".to_owned()));
     }
     let problem = if !faults.is_empty() {

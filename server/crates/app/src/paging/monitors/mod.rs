@@ -29,6 +29,8 @@ mod reading;
 pub(crate) mod readings;
 pub(crate) mod record;
 mod rules;
+mod runs;
 pub(crate) mod state;
 mod syntax;
+pub(crate) mod texts;
 mod timers;

@@ -53,6 +53,9 @@ pub(crate) struct State {
 pub(crate) struct Verdicts {
     /// The state of each rule that has had a usable value, by the key of its alert.
     pub rules: BTreeMap<String, RuleState>,
+    /// For a probe, the balance of the checks that were not `ok`, whichever rule they broke.
+    #[serde(skip_serializing_if = "is_default")]
+    pub checks: RuleState,
     /// The conditions that lack a usable value, by the same keys.
     #[serde(skip_serializing_if = "is_default")]
     pub blind: BTreeMap<String, BlindSpot>,

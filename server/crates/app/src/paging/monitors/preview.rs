@@ -51,6 +51,11 @@ impl Preview {
         let pattern = Pattern::parse(channel)?;
         let mut messages = history::recent(call, &pattern, SEARCHED_MESSAGES).await?;
         messages.retain(is_reading);
+        // The history lacks the content of a file, which supersedes the readings before it.
+        let has_file = |message: &Message| message.headers.get("attachment").is_some();
+        if let Some(index) = messages.iter().rposition(has_file) {
+            messages.drain(..=index);
+        }
 
         let now = clock::timestamp();
         let shown = messages.iter().rfind(|message| {
@@ -106,9 +111,8 @@ impl Preview {
     /// has arrived before its monitor.
     pub(super) fn apply(&self, monitor: &mut Monitor, now: Timestamp) {
         // The monitor knows the values of its other rules better than the history does.
-        let verdicts = &monitor.state.verdicts;
-        let is_new =
-            |key: &str| !verdicts.rules.contains_key(key) && !verdicts.blind.contains_key(key);
+        let states = &monitor.state.verdicts.rules;
+        let is_new = |key: &str| states.get(key).is_none_or(|state| state.verdict.is_none());
         let mut readings = self.readings.clone();
         readings.spans.retain(|key, _| is_new(key));
         readings.gaps.retain(|key, _| is_new(key));
@@ -121,9 +125,9 @@ impl Preview {
     }
 }
 
-/// Returns `true` if a stored message is a device's reading. The text of one with a file is not.
+/// Returns `true` if a stored message is a device's reading.
 fn is_reading(message: &Message) -> bool {
-    let mut headers = [STATE, HEARTBEAT, TYPED, "attachment"].into_iter();
+    let mut headers = [STATE, HEARTBEAT, TYPED].into_iter();
     message.from != ClientName::hub().as_str()
         && headers.all(|name| message.headers.get(name).is_none())
 }

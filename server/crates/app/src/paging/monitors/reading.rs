@@ -55,6 +55,8 @@ impl<'a> Reading<'a> {
         let document = RawValue(self.text());
         match path {
             None => Ok(Some(document)),
+            // An empty message clears an MQTT topic, as when a device is removed.
+            Some(_) if document.0.is_empty() => Ok(None),
             Some(path) if self.has_fields => document.look_up(path),
             Some(_) => Err(WrongShape),
         }
@@ -89,7 +91,8 @@ pub(super) fn quantity(text: &str) -> Option<f64> {
     let is_numeric = |char: char| char.is_ascii_digit() || matches!(char, '+' | '-' | '.' | ',');
     let digits_len = text.find(|char| !is_numeric(char)).unwrap_or(text.len());
     let (digits, unit) = text.split_at(digits_len);
-    if !is_unit(unit.trim_start()) || may_be_thousands(digits) {
+    let is_hexadecimal = digits == "0" && unit.starts_with(['x', 'X']);
+    if is_hexadecimal || !is_unit(unit.trim_start()) || may_be_thousands(digits) {
         return None;
     }
     number(&digits.replacen(',', ".", 1))

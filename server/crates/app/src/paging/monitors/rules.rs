@@ -13,6 +13,8 @@ use std::ops::Range;
 
 /// The key of the alert for a failed check of a probe.
 pub(crate) const PROBE_KEY: &str = "probe";
+/// The key under which readings have whether a probe's check was `ok`. No alert has it.
+pub(crate) const OK_KEY: &str = "ok";
 /// The key of the alert for a probed certificate that expires soon.
 pub(crate) const CERTIFICATE_KEY: &str = "certificate";
 /// The priority of a warning's alert.
@@ -243,7 +245,7 @@ impl RuleState {
     }
 
     /// Makes the current fault, if there is one, open the alert.
-    fn report(&mut self) {
+    pub(crate) fn report(&mut self) {
         if !self.is_open && self.unreported.is_none() {
             self.unreported = self.fault().cloned();
         }

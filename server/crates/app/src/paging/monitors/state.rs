@@ -9,18 +9,16 @@ use super::cron::CronSchedule;
 use super::db::{self, MonitorRow, TIMER_QUEUE};
 use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
 use super::monitor::{Monitor, Run, State};
+use super::runs::{abandon_runs, add_run, fail, finish_run, start_run, started_at, time_out_runs};
+use super::texts::{failure_alert_text, overdue_text, reported_failure};
 use crate::paging::delivery::Wakeups;
 use crate::paging::time::Zone;
 use hubbub_broker::Item;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::{BLIND_KEY, HEARTBEAT, HEARTBEAT_KEY, RUN_ID};
+use hubbub_shared::message::alert::{BLIND_KEY, HEARTBEAT_KEY, RUN_ID};
 use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
-use hubbub_shared::protocol::limits::{
-    MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS, MAX_SHORT_TEXT_BYTES,
-};
 use hubbub_store::{Error, HubLock};
 use std::ops::Range;
 use std::time::Duration;
@@ -256,86 +254,6 @@ pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
     steps.into_iter().min_by_key(|(due_at, _)| *due_at)
 }
 
-/// Returns what a device has not sent since its last report, to follow the word "no". Returns `None`
-/// if any message would do.
-pub(super) fn lack(monitor: &Monitor) -> Option<String> {
-    let verdicts = &monitor.state.verdicts;
-    let mut fields = Vec::new();
-    let mut is_sending = !verdicts.blind.is_empty();
-    for rule in monitor.due_rules() {
-        let state = verdicts.rules.get(rule.key());
-        if state.is_some_and(|state| state.fresh_at.is_some()) {
-            is_sending = true;
-        } else {
-            fields.extend(rule.condition().and_then(|it| it.field.as_deref()));
-        }
-    }
-    fields.dedup();
-    match fields[..] {
-        [] if is_sending => Some("usable reading".to_owned()),
-        [] => None,
-        _ if is_sending => Some(format!("usable value for {}", fields.join(", "))),
-        _ => Some(format!("reading with {}", fields.join(", "))),
-    }
-}
-
-/// Returns the text of the alert for a missed deadline. It gives a duration instead of a time,
-/// because its readers may be in different time zones.
-fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
-    let since = |at| {
-        let ms = deadline.ms_since(at).unsigned_abs();
-        approximate_duration(Duration::from_millis(ms))
-    };
-    if let Some(lack) = lack(monitor).filter(|_| !monitor.definition.is_probe()) {
-        let last = monitor.state.success_at;
-        let since = since(last.unwrap_or(monitor.definition.created_at));
-        let text = format!("No {lack} for over {since}\n{}", blind::alert_text(monitor));
-        return text.trim_end().to_owned();
-    }
-    match (started_at(&monitor.state), monitor.state.success_at) {
-        (_, at) if monitor.definition.is_probe() => format!(
-            "The hub has not checked the address for over {}",
-            since(at.unwrap_or(monitor.definition.created_at))
-        ),
-        (Some(at), _) => format!("The job has not finished after {}", since(at)),
-        (None, Some(at)) => format!("No heartbeat for over {}", since(at)),
-        (None, None) => format!(
-            "No heartbeat since the monitor was created, over {} ago",
-            since(monitor.definition.created_at)
-        ),
-    }
-}
-
-/// Returns the description that a monitor stores, if `item` reports a failure. Of a long text, it
-/// keeps the end, where the error is, and a short first line such as the exit status.
-pub(crate) fn reported_failure(item: &Item<'_>) -> Option<String> {
-    const MAX_FIRST_LINE_BYTES: usize = 80;
-    const ELLIPSIS: &str = "…";
-    if Headers::trusted(item.headers).get(HEARTBEAT)? != "fail" {
-        return None;
-    }
-    let text = item.payload.to_text();
-    if text.len() <= MAX_SHORT_TEXT_BYTES {
-        return Some(text.into());
-    }
-
-    let first_line = match text.find('\n') {
-        Some(end) if end < MAX_FIRST_LINE_BYTES => &text[..=end],
-        _ => "",
-    };
-    let room = MAX_SHORT_TEXT_BYTES - first_line.len() - ELLIPSIS.len();
-    let end = &text[text.ceil_char_boundary(text.len() - room)..];
-    Some([first_line, ELLIPSIS, end].concat())
-}
-
-/// Returns the text of the alert for a [`reported_failure`].
-pub(crate) fn failure_alert_text(failure: &str) -> String {
-    match failure {
-        "" | "failed" => "The job failed".to_owned(),
-        _ => format!("The job failed: {failure}"),
-    }
-}
-
 /// Sets a monitor's timer to the time of its next step, or of its deletion.
 pub(crate) fn set_timer(
     sql: &mut dyn HubLock,
@@ -439,7 +357,7 @@ pub(crate) fn state(monitor: &Monitor, now: Timestamp) -> MonitorState {
     }
 }
 
-fn grace_ms(state: &State) -> i64 {
+pub(super) fn grace_ms(state: &State) -> i64 {
     let schedule = state.schedule.as_ref();
     schedule.map_or(0, |schedule| schedule.grace_s as i64 * 1000)
 }
@@ -548,78 +466,6 @@ pub(super) fn record(
     monitor.state.excused_at.take().is_some() || monitor.state.is_down || is_tolerated
 }
 
-fn fail(state: &mut State, description: String, now: Timestamp) {
-    if state.failure.replace(description).is_none() {
-        state.verdicts.failed_at = now;
-    }
-    state.is_passing = false;
-}
-
-fn running(state: &State) -> impl Iterator<Item = &Run> {
-    let runs = state.runs.iter();
-    runs.filter(|run| run.status == RunStatus::Running)
-}
-
-/// Returns when the oldest run in progress started.
-fn started_at(state: &State) -> Option<Timestamp> {
-    running(state).map(|run| run.at).min()
-}
-
-fn start_run(state: &mut State, id: Option<&str>, now: Timestamp) {
-    // A job that keeps restarting must not postpone its deadline.
-    if running(state).any(|run| run.id.as_deref() == id) {
-        return;
-    }
-    if running(state).count() < MAX_CONCURRENT_RUNS {
-        add_run(state, now, RunStatus::Running, id);
-    } else {
-        let description = format!("more than {MAX_CONCURRENT_RUNS} runs are in progress");
-        fail(state, description, now);
-    }
-}
-
-fn finish_run(state: &mut State, id: Option<&str>, status: RunStatus, now: Timestamp) {
-    let is_match = |run: &&mut Run| run.status == RunStatus::Running && run.id.as_deref() == id;
-    let Some(run) = state.runs.iter_mut().find(is_match) else {
-        return add_run(state, now, status, None);
-    };
-    run.status = status;
-    run.duration_ms = u64::try_from(now.ms_since(run.at)).ok();
-    run.id = None;
-}
-
-/// Ends the runs whose grace period is over. Returns `true` if there were any.
-fn time_out_runs(state: &mut State, now: Timestamp) -> bool {
-    abandon_runs(state, now.sub_ms(grace_ms(state)), RunStatus::Timeout)
-}
-
-/// Ends the runs in progress that had started by `until`. Returns `true` if there were any.
-fn abandon_runs(state: &mut State, until: Timestamp, status: RunStatus) -> bool {
-    let mut has_any = false;
-    for run in &mut state.runs {
-        if run.status == RunStatus::Running && run.at <= until {
-            run.status = status;
-            run.id = None;
-            has_any = true;
-        }
-    }
-    has_any
-}
-
-fn add_run(state: &mut State, at: Timestamp, status: RunStatus, id: Option<&str>) {
-    state.runs.push(Run {
-        at,
-        status,
-        duration_ms: None,
-        id: id.map(str::to_owned),
-    });
-    let finished = state.runs.len() - running(state).count();
-    let excess = finished.saturating_sub(MAX_FINISHED_RUNS);
-    let runs = &mut state.runs;
-    let oldest = runs.extract_if(.., |run| run.status != RunStatus::Running);
-    oldest.take(excess).for_each(drop);
-}
-
 /// Makes a monitor's timer due.
 pub(super) fn wake(
     sql: &mut dyn HubLock,
@@ -633,6 +479,8 @@ pub(super) fn wake(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hubbub_shared::message::alert::HEARTBEAT;
+    use hubbub_shared::protocol::limits::{MAX_CONCURRENT_RUNS, MAX_FINISHED_RUNS};
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_unix_ms(seconds * 1000)

@@ -104,7 +104,7 @@ impl Condition {
         let key = format!("{subject}-should-{words}-{limit}");
         let text = format!("{written_field} {} {written_limit}", operator.symbol());
         let is_set = operator.is_equality() && number(limit).is_none();
-        let statuses = parse_statuses(written_limit).filter(|_| is_set);
+        let statuses = parse_statuses(limit).filter(|_| is_set);
         let condition = Condition {
             text: text.trim_start().to_owned(),
             key: normalize_key(&key[usize::from(subject.is_empty())..]).into(),
@@ -147,6 +147,13 @@ impl Condition {
             _ if is_pattern && (limit.starts_with('*') || limit.ends_with(['*', ')'])) => {
                 "a value has no wildcards or functions; write 'state contains run' or \
                  'status == 200,401', or put a literal value in quotes"
+            }
+            _ if is_pattern && self.statuses.is_empty() && is_list(limit) => {
+                "only statuses of HTTP have lists and ranges; write 'state != error and state != \
+                 fault' or 'code >= 1 and code <= 9', or put a literal value in quotes"
+            }
+            _ if !is_literal_limit && limit.contains(" AND ") => {
+                "join whole conditions, as in 'state != error and state != fault'"
             }
             _ if operator.is_search() && limit.is_empty() => {
                 "every text contains the empty one; write 'length(name) > 0'"
@@ -194,6 +201,12 @@ fn split_function(written: &str) -> (Option<Function>, &str) {
         }
     }
     (None, unquote(written))
+}
+
+/// Returns `true` if a value looks like several: `a,b` or `1-9`.
+fn is_list(text: &str) -> bool {
+    let is_range = |(first, last)| number(first).and(number(last)).is_some();
+    text.contains(',') || text.split_once('-').is_some_and(is_range)
 }
 
 /// Parses a set of statuses, such as `2xx`, `200-299` or `200,401`.
