@@ -57,9 +57,10 @@ export const fieldsOfAddress = (address) => FIELDS.get(schemeOf(address)) ?? ["m
 export function channelForAddress(address) {
   const url = URL.parse(address);
   if (!url) return "";
-  // The host of a DNS address is the server to ask.
+  // If a DNS address has a path, its host is the server to ask.
   const isDns = url.protocol === "dns:";
-  const subject = isDns ? `${url.pathname} ${url.searchParams.get("type") ?? ""}` : url.hostname;
+  const name = url.pathname.length > 1 ? url.pathname : url.hostname;
+  const subject = isDns ? `${name} ${url.searchParams.get("type") ?? ""}` : url.hostname;
   const words = subject.replace(/^\/?www\./, "").match(/\w+/g);
   if (!words) return "";
   const group = url.protocol.startsWith("http") ? "web" : "hosts";

@@ -116,6 +116,8 @@ UP = {
     "word after 3 MB": page(body=b"<!--" + b"x" * 3_000_000 + b"-->" + PAGE),
     "endless page": endless,
     "cookie": needs_cookie(b"seen=1; Path=/; HttpOnly; SameSite=Lax"),
+    "cookie in UTF-8": needs_cookie("seen=1München".encode()),
+    "cookie in Latin-1": needs_cookie("seen=1München".encode("latin-1")),
     "cookie with a bad date": needs_cookie(b"seen=1; Expires=soon"),
     "15 redirects": hops(15),
     "space in a location": lambda request: page() if b"/a%20%C3%A4" in request else redirect("/a ä".encode(), code=308),

@@ -14,8 +14,3 @@ ALTER TABLE destination ADD COLUMN dropped_ms BIGINT;
 
 -- The level of notifications that unmuting restores.
 ALTER TABLE conversation ADD COLUMN unmuted TEXT NOT NULL DEFAULT 'mentions';
-
--- A monitor whose latest reading had no usable value said so in `unusable`. Its good verdicts now wait for the next value.
--- The key `former` is ignored, and ends with the next update of the row.
-UPDATE monitor SET verdicts = replace(verdicts, '"verdict":{"holds":true', '"verdict":null,"former":{"holds":true')
-WHERE verdicts LIKE '%"unusable":"%';

@@ -76,6 +76,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: include_str!("../schema/115.sqlite.sql"),
         postgres: include_str!("../schema/115.postgres.sql"),
     },
+    Migration {
+        common: include_str!("../schema/116.sql"),
+        sqlite: "",
+        postgres: "",
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
@@ -128,6 +133,7 @@ pub(crate) const TABLES: &[&str] = &[
     "secret_use",
     "paid_test",
     "monitor_activity",
+    "monitor_will",
     "alert_event",
     "alert_fact",
     "second_factor",

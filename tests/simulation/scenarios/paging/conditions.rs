@@ -72,6 +72,10 @@ fn each_condition_has_its_own_alert(world: &World) {
     assert_eq!(f.monitor_state("sink"), "down");
     f.reading(world, "sink", r#"{"leak":false}"#);
     assert_eq!(f.unresolved(), ["sink battery-should-be-above-15"]);
+
+    f.run(r#"monitor add sink expect="battery > 15" warn=off"#);
+    world.advance(SECOND);
+    assert_eq!(f.alert("sink", "battery-should-be-above-15")["priority"], 5);
 }
 
 fn one_bad_reading_notifies_once(world: &World) {

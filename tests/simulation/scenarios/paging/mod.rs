@@ -40,3 +40,4 @@ mod timeline;
 mod unusable;
 mod urgency;
 mod weeks;
+mod wills;

@@ -183,7 +183,10 @@ fn blind_warning_of_a_probe_does_not_quote_the_body(world: &World) {
     f.run(&format!(
         r#"monitor add api probe={url} every=10m warn="body.queue < 9""#
     ));
-    world.fast_forward(HOUR + MINUTE);
+    // In a longer step, the probe would miss its checks.
+    for _ in 0..31 {
+        world.fast_forward(2 * MINUTE);
+    }
     let problem = "The answer has no usable value for 'body.queue < 9'";
     assert_eq!(f.alert("api", "no-data")["text"], problem);
     assert_eq!(f.unresolved(), ["api no-data"]);
@@ -203,7 +206,7 @@ fn value_ages_between_readings(world: &World) {
     }
     world.advance(MINUTE + SECOND);
     let alert = f.alert("backup", "age(done)-should-be-below-1h");
-    assert_eq!(alert["text"], "done is more than 1h old");
+    assert!(text(&alert["text"]).starts_with("done is more than 1h old: "));
     report(&f);
     world.advance(3 * SECOND);
     assert_eq!(f.unresolved(), NOTHING);

@@ -32,6 +32,7 @@ use super::quota;
 use super::retained::RetainedStore;
 use super::session::{LiveSession, MESSAGE_COST, Outbound, SessionState};
 use futures::future::{FutureExt, ready};
+use hubbub_app::MonitoredWills;
 use hubbub_app::Server;
 use hubbub_app::history::tail::await_commits;
 use hubbub_app::mqtt::db::session_queue;
@@ -147,6 +148,18 @@ impl Mqtt {
         rt::spawn(timers::expire_sessions(self.server.store.clone()));
         rt::spawn(self.clone().publish_delayed_wills());
         rt::spawn(self.clone().run_redelivery());
+        let this = self.clone();
+        let collect = move |wills: &mut MonitoredWills<'_>| this.collect_wills(wills);
+        rt::spawn(hubbub_app::watch_wills(self.server.clone(), collect));
+    }
+
+    fn collect_wills(&self, wills: &mut MonitoredWills<'_>) {
+        let connected: Vec<_> = self.connected.lock().values().cloned().collect();
+        for session in connected {
+            if let Some(will) = &session.state.lock().will {
+                wills.add(&will.channel, will.message.payload.get());
+            }
+        }
     }
 
     /// Detaches all connected sessions and flushes the write-behind buffers.

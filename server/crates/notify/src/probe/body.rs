@@ -5,9 +5,11 @@ use super::compression::Coding;
 use super::error::{CheckError, LocalError};
 use super::plan::BodyNeed;
 use super::text::BodyText;
+use hubbub_shared::clock;
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use hyper::{HeaderMap, Response};
 use std::io::{self, ErrorKind, Read};
+use std::time::Instant;
 
 /// How much of a body a check reads at most, after decompression.
 pub const MAX_BODY_BYTES: usize = 16 << 20;
@@ -15,18 +17,24 @@ pub const MAX_BODY_BYTES: usize = 16 << 20;
 const UNBUDGETED_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// How the media types start whose bodies are not meant to end.
-const STREAM_TYPES: [&str; 5] = [
-    "multipart/x-mixed-replace",
-    "text/event-stream",
-    "application/x-ndjson",
-    "audio/",
-    "video/",
-];
+/// Fails after a deadline. A decoder can read for a long time without producing anything.
+struct DeadlineReader<R> {
+    reader: R,
+    deadline: Instant,
+}
+
+impl<R: Read> Read for DeadlineReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if clock::now() >= self.deadline {
+            return Err(ErrorKind::TimedOut.into());
+        }
+        self.reader.read(buffer)
+    }
+}
 
 impl RunningCheck<'_> {
     /// Reads the body as far as the plan needs, which must happen before the deadline. Of a stream,
-    /// such as a camera's, what has arrived by then is the body.
+    /// which is anything but a page that has no length, what has arrived by then is the body.
     pub(super) fn read_body(
         &mut self,
         response: Response<Box<dyn Read>>,
@@ -39,7 +47,8 @@ impl RunningCheck<'_> {
         let (head, reader) = response.into_parts();
         let content_type = content_type(&head.headers);
         let is_stream = !head.headers.contains_key(CONTENT_LENGTH)
-            && (STREAM_TYPES.iter()).any(|start| content_type.starts_with(start));
+            && !content_type.is_empty()
+            && !content_type.starts_with("text/html");
 
         let mut body = BodyText::new(&content_type, sought);
         match self.fill(&mut body, reader, &Coding::all_of(&head.headers)) {
@@ -57,17 +66,22 @@ impl RunningCheck<'_> {
         mut reader: Box<dyn Read>,
         codings: &[Coding],
     ) -> Result<(), CheckError> {
-        let mut memory = self.sender.probe_budget.memory.share();
-        let window_bytes = codings.iter().map(|coding| coding.window_bytes()).sum();
-        if !memory.grow_to(window_bytes) {
-            return Err(LocalError::NoMemory.into());
-        }
+        let budget = &self.sender.probe_budget;
+        let deadline = self.dialer.deadline;
+        let mut windows = Vec::new();
         for coding in codings {
-            // Without a limit, an outer layer could feed an inner one empty blocks for hours.
-            let decoder = coding.decode(reader.take(2 * MAX_BODY_BYTES as u64));
+            let decoder = coding.decode(DeadlineReader { reader, deadline });
             reader = decoder.map_err(|error| self.classify_body(error))?;
+            // Input has arrived by now, so a target that hangs before its body reserves nothing.
+            if !windows
+                .push_mut(budget.windows.share())
+                .grow_to(coding.window_bytes())
+            {
+                return Err(LocalError::NoMemory.into());
+            }
         }
 
+        let mut memory = budget.memory.share();
         let mut chunk = [0; CHUNK_BYTES];
         while self.plan.body == BodyNeed::Whole || !body.has_all_sought() {
             let len = match reader.read(&mut chunk) {
@@ -85,7 +99,7 @@ impl RunningCheck<'_> {
 
             let fitting = &chunk[..len.min(room)];
             let capacity = (body.bytes.len() + fitting.len()).next_power_of_two();
-            if !memory.grow_to(window_bytes + capacity.saturating_sub(UNBUDGETED_BYTES)) {
+            if !memory.grow_to(capacity.saturating_sub(UNBUDGETED_BYTES)) {
                 return Err(LocalError::NoMemory.into());
             }
             body.bytes.reserve_exact(capacity - body.bytes.len());

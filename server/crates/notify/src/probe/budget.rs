@@ -12,7 +12,7 @@ const RESERVED_DESCRIPTORS: u64 = 64;
 /// The fewest and the most descriptors that checks get, whatever the process's limit.
 const MIN_DESCRIPTORS: u64 = 8;
 const MAX_DESCRIPTORS: u64 = 1 << 16;
-/// The memory for large bodies and for decompressors.
+/// The memory for large bodies. Decompressors have as much again.
 const MEMORY_BYTES: usize = 64 << 20;
 
 /// The resources of all checks.
@@ -23,8 +23,10 @@ pub(crate) struct Budget {
     hanging_checks: Arc<Semaphore>,
     /// The descriptors for trying several addresses of a host at once.
     pub(super) spare_sockets: Pool,
-    /// In bytes.
+    /// The bytes of bodies.
     pub(crate) memory: Pool,
+    /// The bytes of the windows of Brotli and Zstandard, which are reserved whole.
+    pub(super) windows: Pool,
 }
 
 impl Budget {
@@ -43,6 +45,7 @@ impl Budget {
             hanging_checks: Arc::new(Semaphore::new(checks * 3 / 4)),
             spare_sockets: Pool::new(spare),
             memory: Pool::new(MEMORY_BYTES),
+            windows: Pool::new(MEMORY_BYTES),
         }
     }
 }

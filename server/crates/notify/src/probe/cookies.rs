@@ -2,7 +2,7 @@
 
 use cookie_store::CookieStore;
 use hyper::HeaderMap;
-use hyper::header::SET_COOKIE;
+use hyper::header::{HeaderValue, SET_COOKIE};
 use url::Url;
 
 /// How many bytes of `Set-Cookie` headers a check keeps. No server accepts as many back.
@@ -21,14 +21,16 @@ impl CookieJar {
         for value in headers.get_all(SET_COOKIE) {
             self.received_bytes += value.len();
             if self.received_bytes <= MAX_BYTES {
-                let _ = (self.store).parse(&String::from_utf8_lossy(value.as_bytes()), site);
+                // Cookies are bytes in any character set, so each is kept as one character.
+                let text = String::from_iter(value.as_bytes().iter().copied().map(char::from));
+                let _ = self.store.parse(&text, site);
             }
         }
     }
 
     /// Returns the `Cookie` header for `site`, if there is one. It starts with the cookies that the
     /// probe has `configured`, unless the site has replaced them.
-    pub(super) fn header(&self, site: &Url, configured: Option<&str>) -> Option<String> {
+    pub(super) fn header(&self, site: &Url, configured: Option<&str>) -> Option<HeaderValue> {
         let stored = Vec::from_iter(self.store.get_request_values(site));
         let is_replaced = |pair: &str| {
             let name = pair.split('=').next();
@@ -39,6 +41,9 @@ impl CookieJar {
 
         let mut pairs = Vec::from_iter(kept.map(str::to_owned));
         pairs.extend(stored.iter().map(|(name, value)| format!("{name}={value}")));
-        (!pairs.is_empty()).then(|| pairs.join("; "))
+        let bytes = Vec::from_iter(pairs.join("; ").chars().map(|char| char as u8));
+        HeaderValue::from_bytes(&bytes)
+            .ok()
+            .filter(|value| !value.is_empty())
     }
 }

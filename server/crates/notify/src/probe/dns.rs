@@ -9,7 +9,7 @@ use domain::rdata::AllRecordData;
 use hubbub_shared::encoding::lossy;
 use std::fs;
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use url::{Host, Url};
 
 const PORT: u16 = 53;
@@ -82,13 +82,20 @@ impl RunningCheck<'_> {
         let name = url.path().trim_start_matches('/').to_owned();
         let kind = record_type(url).map_err(|_| CheckError::InvalidAddress)?;
         let query = build_query(&name, kind).ok_or(CheckError::InvalidAddress)?;
-        let servers = match url.host() {
+        let mut servers = match url.host() {
             Some(_) => resolve(url, PORT)?,
             None => system_servers()?,
         };
 
-        let response = self.exchange_dns(&servers, query.as_slice());
-        let response = response.map_err(|error| self.classify(error))?;
+        let response = loop {
+            let exchange = self.exchange_dns(&servers, query.as_slice());
+            let (response, server) = exchange.map_err(|error| self.classify(error))?;
+            servers.retain(|other| (other.ip(), other.port()) != (server.ip(), server.port()));
+            // Like the system's resolver, ask the next of its servers if one cannot answer.
+            if url.has_host() || servers.is_empty() || !is_inability(&response) {
+                break response;
+            }
+        };
         let response = Message::from_octets(response.as_slice()).map_err(|_| CheckError::NotDns)?;
         // A response with an error need not repeat the question.
         let header = response.header();
@@ -112,15 +119,20 @@ impl RunningCheck<'_> {
         Ok(())
     }
 
-    /// Returns the response to `query`. If it does not fit a datagram, asks again over TCP.
-    fn exchange_dns(&self, servers: &[SocketAddr], query: &[u8]) -> io::Result<Vec<u8>> {
+    /// Returns the first response to `query`, and its server. If it does not fit a datagram, asks
+    /// again over TCP.
+    fn exchange_dns(
+        &self,
+        servers: &[SocketAddr],
+        query: &[u8],
+    ) -> io::Result<(Vec<u8>, SocketAddr)> {
         let socket = self.dialer.ask(servers, query)?;
         let mut response = vec![0; DATAGRAM_BYTES];
         let (len, server) = socket.recv_from(&mut response)?;
         response.truncate(len);
         drop(socket);
         if !Message::from_slice(&response).is_ok_and(|message| message.header().tc()) {
-            return Ok(response);
+            return Ok((response, server));
         }
 
         let mut stream = self.dialer.connect(&[server])?;
@@ -129,8 +141,14 @@ impl RunningCheck<'_> {
         stream.read_exact(&mut len)?;
         response.resize(u16::from_be_bytes(len).into(), 0);
         stream.read_exact(&mut response)?;
-        Ok(response)
+        Ok((response, server))
     }
+}
+
+/// Returns `true` if a response is about its server, and not about the name.
+fn is_inability(response: &[u8]) -> bool {
+    let code = Message::from_slice(response).map(|message| message.header().rcode());
+    matches!(code, Ok(Rcode::SERVFAIL | Rcode::REFUSED | Rcode::NOTIMP))
 }
 
 /// Returns the name servers of resolv.conf(5). The file is read each time, because DHCP changes it.
@@ -141,7 +159,9 @@ fn system_servers() -> Result<Vec<SocketAddr>, LocalError> {
     };
     let (config, _) = resolv_conf::Config::parse_with_errors(&text);
     let servers = config.get_nameservers_or_local().into_iter();
-    Ok(servers.map(|ip| SocketAddr::new(ip.into(), PORT)).collect())
+    // The system's resolver knows the interface in a link-local address such as `fe80::1%eth0`.
+    let addresses = servers.flat_map(|ip| (ip.to_string(), PORT).to_socket_addrs());
+    Ok(addresses.flatten().collect())
 }
 
 /// Returns a recursive query. It has no EDNS, on which some routers choke.

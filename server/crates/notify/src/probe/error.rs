@@ -1,6 +1,7 @@
 //! Why a check failed, in the words of its alert.
 
 use domain::base::iana::{Rcode, Rtype};
+use hubbub_shared::encoding::text::pluralize;
 use rustix::io::Errno;
 use rustls::CertificateError;
 use std::io::{self, ErrorKind};
@@ -39,7 +40,7 @@ pub(super) enum CheckError {
     Reset,
     #[error("The connection is closed without an answer")]
     Closed,
-    #[error("There is no answer within {} seconds", .0.as_secs_f32())]
+    #[error("There is no answer within {}", pluralize(.0.as_secs_f32(), "second"))]
     Timeout(Duration),
     #[error("The connection fails: {0}")]
     Io(io::Error),
@@ -73,7 +74,7 @@ pub(super) enum CheckError {
     PrivateRedirect,
     #[error("The response is cut off")]
     Truncated,
-    #[error("The response is not complete within {} seconds", .0.as_secs_f32())]
+    #[error("The response is not complete within {}", pluralize(.0.as_secs_f32(), "second"))]
     SlowBody(Duration),
     #[error("The response cannot be decompressed")]
     Undecodable,

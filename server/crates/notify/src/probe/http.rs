@@ -4,7 +4,7 @@ use super::check::RunningCheck;
 use super::cookies::CookieJar;
 use super::error::CheckError;
 use super::{ProbeHeader, client, compression, find_header};
-use hyper::header::{ACCEPT, ACCEPT_ENCODING, COOKIE, HOST, HeaderName};
+use hyper::header::{ACCEPT, ACCEPT_ENCODING, COOKIE, HOST, HeaderName, HeaderValue};
 use hyper::http::uri::Authority;
 use hyper::{Request, Response};
 use std::io::{Read, Write};
@@ -107,7 +107,7 @@ fn named_site(url: &Url, headers: &[ProbeHeader]) -> Url {
 fn build_request(
     url: &Url,
     headers: &[ProbeHeader],
-    cookie: Option<String>,
+    cookie: Option<HeaderValue>,
 ) -> Result<Request<()>, CheckError> {
     let mut request = Request::get(&url[Position::BeforePath..Position::AfterQuery]);
     let defaults: [(HeaderName, &str); 4] = [

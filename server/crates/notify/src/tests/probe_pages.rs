@@ -104,6 +104,21 @@ fn a_bomb_is_read_up_to_the_limit() {
 }
 
 #[test]
+fn decompression_ends_at_the_deadline() -> Result<(), LocalError> {
+    let empty_blocks = b"\x02\x08\x20\x80\x00".repeat(200_000);
+    let inner = [&gzip(b"")[..10], &empty_blocks].concat();
+    let address = page("Content-Encoding: gzip, gzip", &gzip(&inner));
+    let timeout = std::time::Duration::from_millis(50);
+    let outcome = sender().check_within(&probe(&address, &[]), &plan(Whole), timeout)?;
+    assert!(
+        outcome
+            .error
+            .is_some_and(|error| error.ends_with("within 0.05 seconds"))
+    );
+    Ok(())
+}
+
+#[test]
 fn a_body_is_read_only_as_far_as_needed() {
     let start = "HTTP/1.1 200 OK\r\nContent-Type: text/html\r\n\r\n<p>open</p>";
     let endless = listen(move |stream| drip(stream, start));

@@ -134,8 +134,7 @@ impl Server {
         if definitions.own.as_ref().is_some_and(|own| own.is_probe()) {
             return;
         }
-        let own = definitions.own.iter().flat_map(|own| own.conditions());
-        let conditions = Vec::from_iter(own.chain(definitions.inherited(channel)));
+        let conditions = definitions.conditions(channel);
 
         let activity = &self.paging.activity;
         let mut last = LastReading {

@@ -134,6 +134,15 @@ pub(crate) struct Definitions {
 }
 
 impl Definitions {
+    /// Returns the conditions that judge the messages on `channel`. A probe's channel has none.
+    pub(crate) fn conditions(&self, channel: &str) -> Vec<&Condition> {
+        if self.own.as_ref().is_some_and(|own| own.is_probe()) {
+            return Vec::new();
+        }
+        let own = self.own.iter().flat_map(|own| own.conditions());
+        own.chain(self.inherited(channel)).collect()
+    }
+
     /// Returns the conditions of the patterns that cover `channel`.
     pub(crate) fn inherited(&self, channel: &str) -> impl Iterator<Item = &Condition> {
         let covering = self.patterns.covering(channel);

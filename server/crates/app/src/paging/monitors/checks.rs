@@ -110,12 +110,14 @@ pub(super) fn plan(monitor: &MonitorDefinition) -> CheckPlan {
         BodyNeed::Whole
     };
 
-    // `status < 400` only tolerates a redirect. `status == 3xx` and `status >= 300` ask for it.
+    // `status < 400` and `== 200-399` only tolerate a redirect. `== 200,302` and `>= 300` ask for it.
     let expects_redirect = |status: &u16| {
         let mut conditions = monitor.conditions().filter(|it| is_about_status(it));
         conditions.any(|condition| {
             let holds = |status| judge_status(condition, status).is_some_and(|it| it.holds);
-            holds(*status) && (condition.operator == Operator::Equal || !holds(200))
+            let mut ranges = condition.statuses.iter();
+            let is_named = ranges.any(|range| range.contains(status) && *range.start() >= 300);
+            holds(*status) && (is_named || !holds(200))
         })
     };
     CheckPlan {

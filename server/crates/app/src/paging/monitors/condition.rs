@@ -204,7 +204,9 @@ impl Condition {
 
     /// Returns whether an entry of `list` is the limit, or has it as whole words.
     fn search_list(&self, list: RawValue<'_>) -> Option<bool> {
-        let as_words = |text: &str| format!(" {} ", text.to_ascii_lowercase());
+        // A final dot does not count, because names in DNS are written with and without it.
+        let as_words =
+            |text: &str| format!(" {} ", text.trim_end_matches('.').to_ascii_lowercase());
         let wanted = as_words(&self.limit);
         let (mut is_found, mut is_flat) = (false, true);
         let result = list.for_each_entry(|_, entry| match entry.scalar() {
@@ -311,8 +313,10 @@ impl Condition {
     pub(crate) fn describe_fault(&self, observation: &Observation) -> String {
         let fact = self.describe(observation);
         let words = self.operator.words();
-        if self.operator.is_search() || self.function == Some(Function::Age) {
+        if self.operator.is_search() {
             fact
+        } else if self.function == Some(Function::Age) {
+            format!("{fact}: {}", escape_text(&observation.value))
         } else if !self.statuses.is_empty() {
             format!("{fact}, but should {words} {}", self.limit)
         } else if self.operator == Operator::NotEqual {

@@ -298,6 +298,7 @@ fn searches() {
             ("a contains 192.0.2.1", Some(false)),
             ("a contains 192.0.2.10", Some(true)),
             ("a not contains mail.example.org", Some(false)),
+            ("a contains mail.example.org.", Some(true)),
             ("b not contains x", None),
         ],
     );

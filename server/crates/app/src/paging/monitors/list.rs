@@ -174,6 +174,13 @@ impl<'a> Describer<'a> {
         let devices = &mut info.devices;
         devices.sort_by_cached_key(|device| (device.state, device.channel.clone()));
 
+        let verdicts = devices.iter().flat_map(|device| &device.conditions);
+        for fault in verdicts.filter(|condition| condition.holds == Some(false)) {
+            if let Some(own) = info.conditions.iter_mut().find(|own| own.key == fault.key) {
+                own.holds = own.holds.and(Some(false));
+            }
+        }
+
         let worst = devices.first();
         info.state = worst.map_or(MonitorState::New, |device| device.state);
         info.problem = None;

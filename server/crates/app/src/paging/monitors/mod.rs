@@ -34,3 +34,4 @@ pub(crate) mod state;
 mod syntax;
 pub(crate) mod texts;
 mod timers;
+pub(crate) mod wills;

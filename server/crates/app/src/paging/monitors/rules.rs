@@ -137,6 +137,9 @@ pub(crate) struct RuleState {
     pub unreported: Option<Observation>,
     /// Whether the rule has opened its alert, and the alert is unresolved.
     pub is_open: bool,
+    /// The priority with which the alert was opened.
+    #[serde(skip_serializing_if = "is_default")]
+    pub priority: Option<u8>,
     /// Whether somebody has resolved the alert during the fault, and no reading has arrived since.
     #[serde(skip_serializing_if = "is_default")]
     pub is_dismissed: bool,
@@ -251,9 +254,10 @@ impl RuleState {
         }
     }
 
-    /// Returns when the alert opens unless a reading arrives.
+    /// Returns when the alert opens, or gets a higher priority, unless a reading arrives.
     pub(crate) fn opens_at(&self, rule: &Rule) -> Option<Timestamp> {
-        if self.unreported.is_some() {
+        let is_raised = self.priority.is_some_and(|opened| opened < rule.priority);
+        if self.unreported.is_some() || is_raised && self.fault().is_some() {
             return Some(Timestamp::EPOCH);
         }
         let is_pending = self.fault().is_some() && !self.is_open && !self.is_dismissed;
@@ -283,6 +287,7 @@ impl RuleState {
             };
         }
         self.is_open = true;
+        self.priority = Some(rule.priority);
         self.is_dismissed = false;
         self.unreported = None;
     }
@@ -290,6 +295,7 @@ impl RuleState {
     /// Takes note that the alert is resolved `now`. If the fault lasts, its next reading reopens it.
     pub(crate) fn resolve(&mut self, now: Timestamp) {
         self.is_open = false;
+        self.priority = None;
         self.is_confirmed = false;
         self.is_dismissed = self.fault().is_some();
         if !self.is_dismissed {
@@ -302,8 +308,5 @@ impl RuleState {
     pub(crate) fn shift(&mut self, step_ms: i64) {
         self.since = self.since.add_ms(step_ms);
         self.resolved_at = self.resolved_at.map(|at| at.add_ms(step_ms));
-        if let Some(verdict) = &mut self.verdict {
-            verdict.until = verdict.until.map(|at| at.add_ms(step_ms));
-        }
     }
 }

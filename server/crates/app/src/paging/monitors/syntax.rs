@@ -84,7 +84,9 @@ impl Condition {
                 || limit.starts_with(['"', '\''])
                 || limit.to_ascii_lowercase().contains(" or "));
         if is_ambiguous || next.is_none() && !rest.is_empty() {
-            return Err("there is no `or`, and a value with operators or quotes needs quotes");
+            return Err(
+                "only `and` joins conditions, and a value with operators or quotes needs quotes",
+            );
         }
         if written_field.len() + written_limit.len() > MAX_CONDITION_BYTES {
             return Err("it is too long");

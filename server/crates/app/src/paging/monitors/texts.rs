@@ -41,22 +41,24 @@ pub(super) fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
         let ms = deadline.ms_since(at).unsigned_abs();
         approximate_duration(Duration::from_millis(ms))
     };
+    // The clock may have been set back since the monitor was created.
+    let created_at = monitor.definition.created_at.min(monitor.state.armed_at);
     if let Some(lack) = lack(monitor).filter(|_| !monitor.definition.is_probe()) {
         let last = monitor.state.success_at;
-        let since = since(last.unwrap_or(monitor.definition.created_at));
+        let since = since(last.unwrap_or(created_at));
         let text = format!("No {lack} for over {since}\n{}", blind::alert_text(monitor));
         return text.trim_end().to_owned();
     }
     match (started_at(&monitor.state), monitor.state.success_at) {
         (_, at) if monitor.definition.is_probe() => format!(
             "The hub has not checked the address for over {}",
-            since(at.unwrap_or(monitor.definition.created_at))
+            since(at.unwrap_or(created_at))
         ),
         (Some(at), _) => format!("The job has not finished after {}", since(at)),
         (None, Some(at)) => format!("No heartbeat for over {}", since(at)),
         (None, None) => format!(
             "No heartbeat since the monitor was created, over {} ago",
-            since(monitor.definition.created_at)
+            since(created_at)
         ),
     }
 }

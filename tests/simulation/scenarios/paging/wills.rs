@@ -1,0 +1,59 @@
+//! The wills of devices whose server has gone.
+
+use crate::fixture::{Fixture, NOTHING};
+use hubbub_simulation::{HOUR, Hub, MINUTE, SECOND, World, simulate};
+use hubbub_tests::client::brokers::Connect;
+
+simulate!(
+    device_that_does_not_return_after_a_restart_is_down,
+    device_that_does_not_move_to_another_server_is_down,
+);
+
+/// Connects a device whose will is not `online`. It stays connected while the result lives.
+fn connect(hub: &Hub, topic: &'static str) -> impl Sized + use<> {
+    let device = Connect {
+        id: topic,
+        will: Some((topic, 0)),
+        ..Connect::default()
+    };
+    let mut device = device.connect_on(hub.socket());
+    device.publish(topic, "online", false);
+    device
+}
+
+fn device_that_does_not_return_after_a_restart_is_down(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let mut connections = vec![connect(&f.hub, "plug/slow")];
+    f.run(r#"monitor add plug/+ expect="== online""#);
+    for is_crash in [true, false] {
+        connections.push(connect(&f.hub, "plug/dead"));
+        world.advance(15 * SECOND);
+        assert_eq!(f.monitor_state("plug.*"), "up");
+        if is_crash {
+            f.hub.kill();
+        } else {
+            f.hub.stop();
+        }
+        world.suspend(HOUR);
+        f = Fixture::start(world.hub());
+        world.advance(4 * MINUTE);
+        connections.push(connect(&f.hub, "plug/slow"));
+        assert_eq!(f.unresolved(), NOTHING);
+        world.advance(MINUTE + 15 * SECOND);
+        assert_eq!(f.unresolved(), ["plug.dead should-be-online"]);
+    }
+}
+
+fn device_that_does_not_move_to_another_server_is_down(world: &World) {
+    let [mut alpha, beta, gamma] =
+        ["alpha", "beta", "gamma"].map(|name| Fixture::start(world.hub_named(name)));
+    alpha.run(r#"monitor add plug/+ expect="== online""#);
+    let _others = connect(&gamma.hub, "plug/stays");
+    let _lost = ["plug/dead", "plug/moves"].map(|topic| connect(&beta.hub, topic));
+    world.advance(15 * SECOND);
+    beta.hub.kill();
+    world.advance(MINUTE);
+    let _moved = connect(&alpha.hub, "plug/moves");
+    world.advance(5 * MINUTE);
+    assert_eq!(alpha.unresolved(), ["plug.dead should-be-online"]);
+}
