@@ -9,6 +9,7 @@ mod conditions;
 mod contacts;
 mod coverage;
 mod crashes;
+mod devices;
 mod drill;
 mod escalation_clock;
 mod hand_overs;
