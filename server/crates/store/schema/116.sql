@@ -2,7 +2,9 @@
 CREATE TABLE monitor_will (
     channel TEXT NOT NULL PRIMARY KEY,
     peer TEXT NOT NULL, -- the ID of the run of the server that has the connection
-    payload TEXT NOT NULL
+    payload TEXT NOT NULL,
+    wait_ms BIGINT NOT NULL, -- how long the client may take to return
+    orphaned_ms BIGINT -- when that run was found to be gone
 );
 
 -- A monitor whose latest reading had no usable value said so in `unusable`. Its good verdicts now wait for the next value.

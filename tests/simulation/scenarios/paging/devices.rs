@@ -352,7 +352,7 @@ fn home_assistant_does_not_resolve_a_leak_by_losing_its_sensor(world: &World) {
 }
 
 /// <https://github.com/merbanan/rtl_433/blob/master/src/output_mqtt.c>, and the sensor of
-/// `docs/OPERATION.md`.
+/// its page on operation.
 fn rtl_433_reports_each_field_on_its_own_topic(world: &World) {
     let mut f = Fixture::start(world.hub());
     let topic = |field: &str| format!("rtl_433/pi/devices/Nexus-TH/2/42/{field}");

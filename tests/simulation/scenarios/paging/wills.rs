@@ -7,6 +7,7 @@ use hubbub_tests::client::brokers::Connect;
 simulate!(
     device_that_does_not_return_after_a_restart_is_down,
     device_that_does_not_move_to_another_server_is_down,
+    device_may_return_without_its_will_or_within_its_keep_alive,
 );
 
 /// Connects a device whose will is not `online`. It stays connected while the result lives.
@@ -39,7 +40,7 @@ fn device_that_does_not_return_after_a_restart_is_down(world: &World) {
         world.advance(4 * MINUTE);
         connections.push(connect(&f.hub, "plug/slow"));
         assert_eq!(f.unresolved(), NOTHING);
-        world.advance(MINUTE + 15 * SECOND);
+        world.advance(MINUTE + 25 * SECOND);
         assert_eq!(f.unresolved(), ["plug.dead should-be-online"]);
     }
 }
@@ -50,10 +51,32 @@ fn device_that_does_not_move_to_another_server_is_down(world: &World) {
     alpha.run(r#"monitor add plug/+ expect="== online""#);
     let _others = connect(&gamma.hub, "plug/stays");
     let _lost = ["plug/dead", "plug/moves"].map(|topic| connect(&beta.hub, topic));
-    world.advance(15 * SECOND);
+    world.advance(30 * SECOND);
     beta.hub.kill();
     world.advance(MINUTE);
     let _moved = connect(&alpha.hub, "plug/moves");
     world.advance(5 * MINUTE);
     assert_eq!(alpha.unresolved(), ["plug.dead should-be-online"]);
+}
+
+fn device_may_return_without_its_will_or_within_its_keep_alive(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add plug/+ expect="== online""#);
+    let _brief = connect(&f.hub, "plug/brief");
+    let sleepy = Connect {
+        keep_alive_s: 255,
+        will: Some(("plug/sleepy", 0)),
+        ..Connect::default()
+    };
+    let mut sleepy = sleepy.connect_on(f.hub.socket());
+    sleepy.publish("plug/sleepy", "online", false);
+    world.advance(30 * SECOND);
+    f.hub.kill();
+
+    f = Fixture::start(world.hub());
+    f.reading(world, "plug/brief", "online");
+    world.advance(6 * MINUTE);
+    assert_eq!(f.unresolved(), NOTHING);
+    world.advance(MINUTE);
+    assert_eq!(f.unresolved(), ["plug.sleepy should-be-online"]);
 }

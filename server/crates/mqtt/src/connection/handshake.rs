@@ -137,7 +137,9 @@ impl Handshake {
         let number = |id| connect.properties.number(id);
 
         let access = &self.mqtt.server.access;
-        let mut will = connect.will.as_ref().map(Self::convert_will).transpose()?;
+        let mut will = (connect.will.as_ref())
+            .map(|will| Self::convert_will(will, connect.keep_alive_s))
+            .transpose()?;
         // Many libraries set a will automatically. If the client may not publish it, drop the will
         // instead of rejecting the client.
         if let Some(Will { channel, .. }) = will.as_deref()
@@ -220,13 +222,17 @@ impl Handshake {
         connect.properties.number(SESSION_EXPIRY).unwrap_or(default)
     }
 
-    fn convert_will(will: &ApplicationMessage<'_>) -> Result<Box<Will>, MqttError> {
+    fn convert_will(
+        will: &ApplicationMessage<'_>,
+        keep_alive_s: u16,
+    ) -> Result<Box<Will>, MqttError> {
         validate_topic(will.topic)?;
         Ok(Box::new(Will {
             channel: TOPICS.valid_channel(will.topic)?.into_owned(),
             message: message::to_hub_message(will, None)?.into_owned(),
             delay_s: will.properties.number(WILL_DELAY).unwrap_or(0),
             expiry_s: will.properties.number(MESSAGE_EXPIRY),
+            keep_alive_s,
         }))
     }
 }

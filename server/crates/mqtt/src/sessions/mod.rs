@@ -156,8 +156,13 @@ impl Mqtt {
     fn collect_wills(&self, wills: &mut MonitoredWills<'_>) {
         let connected: Vec<_> = self.connected.lock().values().cloned().collect();
         for session in connected {
-            if let Some(will) = &session.state.lock().will {
-                wills.add(&will.channel, will.message.payload.get());
+            let state = session.state.lock();
+            if let Some(will) = &state.will {
+                // A client may notice only at its next ping that the server has gone.
+                let wait_s = u64::from(will.keep_alive_s) * 3 / 2
+                    + u64::from(will.delay_s.min(state.expiry_s));
+                let wait = Duration::from_secs(wait_s);
+                wills.add(&will.channel, will.message.payload.get(), wait);
             }
         }
     }

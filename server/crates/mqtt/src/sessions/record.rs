@@ -51,6 +51,9 @@ pub(crate) struct Will {
     pub delay_s: u32,
     /// The message expiry interval in seconds.
     pub expiry_s: Option<u32>,
+    /// The keep-alive interval of the will's connection, in seconds. It is not stored.
+    #[serde(skip)]
+    pub keep_alive_s: u16,
 }
 
 /// The will of a closed connection, with the client identity needed to authorize it.

@@ -34,7 +34,7 @@ impl<R: Read> Read for DeadlineReader<R> {
 
 impl RunningCheck<'_> {
     /// Reads the body as far as the plan needs, which must happen before the deadline. Of a stream,
-    /// which is anything but a page that has no length, what has arrived by then is the body.
+    /// which has no length and is no document, what has arrived by then is the body.
     pub(super) fn read_body(
         &mut self,
         response: Response<Box<dyn Read>>,
@@ -46,9 +46,7 @@ impl RunningCheck<'_> {
         };
         let (head, reader) = response.into_parts();
         let content_type = content_type(&head.headers);
-        let is_stream = !head.headers.contains_key(CONTENT_LENGTH)
-            && !content_type.is_empty()
-            && !content_type.starts_with("text/html");
+        let is_stream = !head.headers.contains_key(CONTENT_LENGTH) && !is_document(&content_type);
 
         let mut body = BodyText::new(&content_type, sought);
         match self.fill(&mut body, reader, &Coding::all_of(&head.headers)) {
@@ -119,6 +117,13 @@ impl RunningCheck<'_> {
             error => error,
         }
     }
+}
+
+/// Returns `true` for HTML, XML and JSON, which must end, and if the type is unknown.
+fn is_document(content_type: &str) -> bool {
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    let suffix = media_type.rsplit(['/', '+']).next();
+    matches!(suffix, Some("" | "html" | "xml" | "json"))
 }
 
 fn is_decoding_error(kind: ErrorKind) -> bool {

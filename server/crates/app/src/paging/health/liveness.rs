@@ -181,6 +181,8 @@ fn advance(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Er
     for statement in [
         "UPDATE alert SET paging_since_ms = paging_since_ms + $2
             WHERE resolved_ms IS NULL AND acked_ms IS NULL AND paging_since_ms BETWEEN 1 AND $1",
+        "UPDATE alert SET acked_until_ms = acked_until_ms + $2
+            WHERE resolved_ms IS NULL AND acked_ms <= $1",
         "UPDATE alert_delivery SET updated_ms = updated_ms + $2
             WHERE updated_ms <= $1 AND alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)",
     ] {

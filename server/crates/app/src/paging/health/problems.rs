@@ -6,6 +6,7 @@
 //!
 //! The priority of each is that of its [`Consequence`].
 
+use super::unchecked::UNCHECKED_PROBES;
 use super::{liveness, watchdog};
 use crate::accounts::db::acl::{self, SecretName};
 use crate::attachments::{self, Attachments};
@@ -62,8 +63,6 @@ const MAX_REJECTED_SECRETS: usize = 10;
 const MAX_PRIORITY: u8 = 5;
 const PRIVATE_CHANNEL: &str = "a private channel";
 pub(crate) const REDUNDANCY_KEY: &str = "redundancy";
-/// The start of the key of each server's alert about the probes that it cannot check.
-pub(crate) const UNCHECKED_PROBES: &str = "unchecked-probes";
 const DISK_KEY: &str = "disk";
 const FILES_KEY: &str = "files";
 const EVICTED_FILES_KEY: &str = "evicted-files";

@@ -1,6 +1,5 @@
 //! The probes that this server cannot check through a fault of its own. They share one alert.
 
-use super::problems::UNCHECKED_PROBES;
 use crate::paging::monitors::definition::MonitorDefinition;
 use hubbub_shared::clock;
 use hubbub_shared::names::HUB_ALERTS;
@@ -10,6 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
+/// The start of the key of each server's alert about the probes that it cannot check.
+pub(super) const UNCHECKED_PROBES: &str = "unchecked-probes";
 /// For how long a probe may go unchecked before the admins are told.
 pub(crate) const TOLERATED_TIME: Duration = Duration::from_secs(30);
 

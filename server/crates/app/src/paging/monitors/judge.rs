@@ -83,8 +83,11 @@ impl Monitor {
 
         // A failed check interrupts the good checks that would resolve another alert.
         if rules.get(PROBE_KEY).and_then(RuleState::fault).is_some() {
-            for state in rules.values_mut().filter(|state| state.is_open) {
-                state.verdict.take_if(|verdict| verdict.holds);
+            for (key, state) in rules {
+                let is_suspended = state.is_open && !readings.spans.contains_key(key.as_str());
+                state
+                    .verdict
+                    .take_if(|verdict| is_suspended && verdict.holds);
             }
         }
     }

@@ -1,18 +1,19 @@
 //! Judges the wills of MQTT clients that do not return after their server has stopped or crashed.
 //!
-//! A will lives in its connection, so a device that dies while the hub is down, as in a power cut,
-//! would stay `online` for good. Each server therefore keeps the wills that monitors would judge in
-//! the database. They are only judged, and not published.
+//! A will lives in its connection. A crash loses it, and one that a stopping server publishes says
+//! nothing about the device. A device that dies while the hub is down, as in a power cut, would thus
+//! stay `online` for good. Each server therefore stores the wills that monitors would judge.
 
+use super::db;
 use super::reading::Reading;
 use super::readings::{Arrival, Readings};
 use super::record;
 use crate::context::{Result, Server, SqlResult};
 use crate::paging::delivery::Wakeups;
 use hubbub_net::rt;
-use hubbub_shared::clock;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{HubLock, SqlExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,23 +21,38 @@ use std::time::Duration;
 
 /// How often the stored wills follow the connections.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a device may take to reconnect. After a power cut, its router must start first.
+/// How long it may take to notice that a server has gone.
+const DETECTION_TIME: Duration = Duration::from_secs(15);
+/// How long any device may take to reconnect. After a power cut, its router must start first.
 const RECONNECT_TIME: Duration = Duration::from_secs(300);
+
+#[derive(Clone, PartialEq)]
+struct Will {
+    payload: String,
+    wait_ms: i64,
+}
+
+/// Wills by their channel.
+type Wills = BTreeMap<String, Will>;
 
 /// The wills of a server's connected clients that monitors would judge.
 pub struct MonitoredWills<'a> {
     server: &'a Server,
-    by_channel: BTreeMap<String, String>,
+    wills: Wills,
 }
 
 impl MonitoredWills<'_> {
-    /// Adds the will of a client, if a monitor has conditions on its channel.
-    pub fn add(&mut self, channel: &str, payload: Payload<'_>) {
+    /// Adds the will of a client, if a monitor has conditions on its channel. Once its server has
+    /// gone, the client gets at least `wait` to return.
+    pub fn add(&mut self, channel: &str, payload: Payload<'_>, wait: Duration) {
         let definitions = self.server.effects.monitors.get(channel);
         if payload.len() <= MAX_SHORT_TEXT_BYTES && !definitions.conditions(channel).is_empty() {
-            // PostgreSQL cannot store a NUL.
-            let text = Reading::published(payload).text().replace('\0', "");
-            self.by_channel.insert(channel.to_owned(), text);
+            let will = Will {
+                // PostgreSQL cannot store a NUL.
+                payload: Reading::published(payload).text().replace('\0', ""),
+                wait_ms: wait.as_millis() as i64,
+            };
+            self.wills.insert(channel.to_owned(), will);
         }
     }
 }
@@ -44,40 +60,41 @@ impl MonitoredWills<'_> {
 /// Stores the wills that `collect` adds, and judges those that a server has left behind, until the
 /// server drains.
 pub async fn watch_wills(server: Arc<Server>, collect: impl Fn(&mut MonitoredWills<'_>)) {
-    let mut stored = BTreeMap::new();
+    let mut stored = Wills::new();
     let mut peers = Vec::new();
-    let mut judge_at = clock::now() + RECONNECT_TIME;
+    let mut stable_since = clock::now();
+    let mut may_have_orphans = true;
     loop {
         rt::sleep(SAVE_INTERVAL).await;
         // A hub that has never had a monitor need not look at its connections.
         if server.effects.monitors.etag() == 0 {
             continue;
         }
-        let mut wills = MonitoredWills {
+        let mut current = MonitoredWills {
             server: &server,
-            by_channel: BTreeMap::new(),
+            wills: Wills::new(),
         };
-        collect(&mut wills);
+        collect(&mut current);
         // The connections that the hub closes to restart must keep their wills.
         if server.broker.is_draining() || server.is_drill() {
             return;
         }
-        let current = wills.by_channel;
+        let current = current.wills;
         let is_saved = current == stored || save(&server, &stored, &current).await.is_ok();
         if is_saved {
             stored = current;
         }
 
         let last_peers = std::mem::replace(&mut peers, linked_peers(&server));
-        let is_stable = peers == last_peers && is_saved && server.cluster.is_ready();
-        if is_stable && clock::now() < judge_at {
-            continue;
+        if peers != last_peers || !is_saved || !server.cluster.is_ready() {
+            stable_since = clock::now();
+            may_have_orphans = true;
         }
-        // After a failure, the wills remain for the next time.
-        if is_stable {
-            let _ = judge_orphans(&server).await;
+        if may_have_orphans {
+            let may_judge = clock::since(stable_since) >= RECONNECT_TIME;
+            let handled = handle_orphans(&server, peers.clone(), may_judge).await;
+            may_have_orphans = handled.unwrap_or(true);
         }
-        judge_at = clock::now() + RECONNECT_TIME;
     }
 }
 
@@ -91,57 +108,78 @@ fn linked_peers(server: &Server) -> Vec<String> {
 }
 
 /// Changes this server's wills from `old` to `new`. Fails with `storage`.
-async fn save(
-    server: &Server,
-    old: &BTreeMap<String, String>,
-    new: &BTreeMap<String, String>,
-) -> Result<()> {
+async fn save(server: &Server, old: &Wills, new: &Wills) -> Result<()> {
     let gone = Vec::from_iter(old.keys().filter(|key| !new.contains_key(*key)).cloned());
     let mut changed = new.clone();
-    changed.retain(|channel, payload| old.get(channel) != Some(payload));
+    changed.retain(|channel, will| old.get(channel) != Some(will));
     let peer = server.cluster.id.to_string();
     let write = server.store.transact_without_fsync(move |sql| {
         let sql = sql.lock_hub()?;
         let delete = "DELETE FROM monitor_will WHERE peer = $1 AND channel = ANY($2)";
         sql.execute(delete, &[&peer, &gone])?;
-        let upsert = "INSERT INTO monitor_will (channel, peer, payload) VALUES ($1, $2, $3)
-            ON CONFLICT (channel) DO UPDATE SET peer = $2, payload = $3";
-        for (channel, payload) in &changed {
-            sql.execute(upsert, &[channel, &peer, payload])?;
+        let upsert = "INSERT INTO monitor_will (channel, peer, payload, wait_ms)
+            VALUES ($1, $2, $3, $4) ON CONFLICT (channel)
+            DO UPDATE SET peer = $2, payload = $3, wait_ms = $4, orphaned_ms = NULL";
+        for (channel, will) in &changed {
+            sql.execute(upsert, &[channel, &peer, &will.payload, &will.wait_ms])?;
         }
         Ok(())
     });
     write.await
 }
 
-/// Judges and deletes the wills of the servers that no longer run. Fails with `storage`.
-async fn judge_orphans(server: &Server) -> Result<()> {
-    let linked = linked_peers(server);
+/// Notes the wills of the servers that are not `linked`. If it `may_judge`, also judges and deletes
+/// those that are due. Returns `true` if any remain. Fails with `storage`.
+async fn handle_orphans(server: &Server, linked: Vec<String>, may_judge: bool) -> Result<bool> {
     let cache = server.effects.monitors.clone();
     let delivery = server.delivery.clone();
     let write = server.store.transact_without_fsync(move |sql| {
         let sql = sql.lock_hub()?;
-        let mut by_channel = BTreeMap::<String, Readings>::new();
-        for (channel, payload) in take_orphans(sql, &linked)? {
-            let definitions = cache.get(&channel);
-            let conditions = definitions.conditions(&channel);
-            let readings = by_channel.entry(channel.clone()).or_default();
-            readings.judge(&conditions, &Reading::new(&payload), Arrival::now());
-        }
+        let has_orphans = mark_orphans(sql, &linked)?;
         let mut wakeups = Wakeups::default();
-        record::readings(sql, &cache, &delivery.liveness, &by_channel, &mut wakeups)?;
-        Ok(wakeups)
+        if has_orphans && may_judge {
+            let mut by_channel = BTreeMap::<String, Readings>::new();
+            for (channel, payload) in take_due_orphans(sql)? {
+                let definitions = cache.get(&channel);
+                let conditions = definitions.conditions(&channel);
+                let readings = by_channel.entry(channel.clone()).or_default();
+                readings.judge(&conditions, &Reading::new(&payload), Arrival::now());
+            }
+            record::readings(sql, &cache, &delivery.liveness, &by_channel, &mut wakeups)?;
+        }
+        Ok((has_orphans, wakeups))
     });
-    server.delivery.wake(write.await?);
-    Ok(())
+    let (has_orphans, wakeups) = write.await?;
+    server.delivery.wake(wakeups);
+    Ok(has_orphans)
 }
 
-/// Deletes and returns the wills of the servers that are not `linked`, and have not renewed their
-/// entry in `peer` for a minute. A server that is only cut off from this one still does.
-fn take_orphans(sql: &mut dyn HubLock, linked: &[String]) -> SqlResult<Vec<(String, String)>> {
-    let delete = "DELETE FROM monitor_will
-        WHERE NOT (peer = ANY($1))
+/// Marks exactly the wills of the servers that are not `linked`. Returns `true` if there are any.
+fn mark_orphans(sql: &mut dyn HubLock, linked: &[String]) -> SqlResult<bool> {
+    for update in [
+        "UPDATE monitor_will SET orphaned_ms = now_ms()
+            WHERE orphaned_ms IS NULL AND NOT (peer = ANY($1))",
+        "UPDATE monitor_will SET orphaned_ms = NULL WHERE orphaned_ms IS NOT NULL AND peer = ANY($1)",
+    ] {
+        sql.execute(update, &[&linked])?;
+    }
+    let select = "SELECT EXISTS (SELECT 1 FROM monitor_will WHERE orphaned_ms IS NOT NULL)";
+    sql.query_one(select, &[])
+}
+
+/// Deletes the orphans that are due. Returns the channels and the payloads of those whose device has
+/// not reported since, as one does that connects only briefly.
+fn take_due_orphans(sql: &mut dyn HubLock) -> SqlResult<Vec<(String, String)>> {
+    // A server that is only cut off from this one still renews its entry in `peer`.
+    let delete = "DELETE FROM monitor_will WHERE orphaned_ms + wait_ms <= now_ms()
             AND peer NOT IN (SELECT id FROM peer WHERE renewed_ms > now_ms() - 60000)
-        RETURNING channel, payload";
-    sql.query(delete, &[&linked])
+        RETURNING channel, payload, orphaned_ms";
+    let mut due = Vec::new();
+    for (channel, payload, orphaned_at) in sql.query::<(String, String, Timestamp)>(delete, &[])? {
+        let reported_at = db::find(sql, &channel)?.and_then(|row| row.state.success_at);
+        if reported_at < Some(orphaned_at - DETECTION_TIME) {
+            due.push((channel, payload));
+        }
+    }
+    Ok(due)
 }
