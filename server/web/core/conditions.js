@@ -154,7 +154,8 @@ export function describeCondition(info, isProbe) {
 /** @param {string} text */
 function quote(text) {
   // Without quotes, the hub would take `1-9` for a range.
-  const isWord = /^-?\w([\w.-]*\w)?$/.test(text) && !/^(contains|not|-?[\d.]+--?[\d.]+)$/.test(text);
+  const isWord =
+    /^-?\w([\w.-]*\w)?$/.test(text) && !/^(contains|not|-?[\d.]+--?[\d.]+)$/.test(text);
   if (isWord) return text;
   return text.includes('"') ? `'${text}'` : `"${text}"`;
 }

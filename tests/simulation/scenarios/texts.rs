@@ -360,8 +360,16 @@ fn conditions(world: &World, transcript: &mut Transcript) {
     f.run(&format!("monitor add web.shop probe={url} for=0s"));
     transcript.record(world, "A probe fails");
     Receiver.respond("shop", Response::OK);
-    world.advance(MINUTE);
-    transcript.record(world, "Its next check succeeds");
+    world.advance(2 * MINUTE);
+    transcript.record(world, "Its next two checks succeed");
+    f.run("monitor delete web.shop");
+
+    f.run(r#"monitor add freezer expect="temperature < -15""#);
+    f.run(r#"publish freezer {"temperature":null}"#);
+    world.fast_forward(60 * MINUTE);
+    transcript.record(world, "A condition is blind");
+    f.run(r#"publish freezer {"temperature":-18}"#);
+    transcript.record(world, "It has a value again");
 }
 
 fn on_call(world: &World, transcript: &mut Transcript) {

@@ -50,7 +50,7 @@ pub(super) fn added_in_0_5(world: &World) {
 /// Like [`everything`], for what the fixtures before 0.6.0 lack.
 pub(super) fn added_in_0_6(world: &World) {
     world.suspend(RECORDING_TIME + MINUTE);
-    let f = Fixture::start(world.hub());
+    let mut f = Fixture::start(world.hub());
     let mut bob = f.login(TOKEN);
     assert_eq!(history_texts(&mut bob, "builds"), KEYED_TEXTS);
 
@@ -58,6 +58,11 @@ pub(super) fn added_in_0_6(world: &World) {
         post_with_key(&f.hub, TOKEN, text);
     }
     assert_eq!(history_texts(&mut bob, "builds"), KEYED_TEXTS);
+
+    // The plug was connected with a will, and does not return.
+    assert_eq!(f.monitor_state("lab.plug"), "up");
+    world.advance(6 * MINUTE);
+    assert_eq!(f.monitor_state("lab.plug"), "down");
 }
 
 fn conversations(f: &Fixture) {

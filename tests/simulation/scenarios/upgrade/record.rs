@@ -94,6 +94,14 @@ pub(super) fn everything(world: &World) -> String {
         world.advance(3 * SECOND);
     }
     added_in_0_5(&mut f);
+    f.run(r#"monitor add lab.plug expect="== online""#);
+    let plug = Connect {
+        token: &token,
+        will: Some(("lab/plug", 0)),
+        ..Connect::default()
+    };
+    let mut plug = plug.connect_on(f.hub.socket());
+    plug.publish("lab/plug", "online", false);
     world.advance((end - 2 * SECOND).duration_since(clock::now()));
     added_in_0_6(world, &f, &token);
     f.hub.kill();
