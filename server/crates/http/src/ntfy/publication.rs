@@ -46,6 +46,8 @@ pub(crate) struct Publication<'a> {
     pub warning: Option<&'static str>,
     /// The file name, if the request body is an attachment. The name may be empty.
     pub filename: Option<Cow<'a, str>>,
+    /// Whether the sender has given no text, so that `text` only announces the file.
+    pub is_file_only: bool,
 }
 
 impl Publication<'_> {
@@ -427,6 +429,7 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
         }
     };
 
+    publication.is_file_only = publication.filename.is_some() && text.is_none();
     let file = publication.filename.as_deref().or(linked_file.as_deref());
     publication.text = match (text, file) {
         (Some(text), _) if alert_state.is_some() => {

@@ -1,4 +1,4 @@
-//! Lets monitors judge a text that is too long for a message, and is therefore stored as a file.
+//! Lets monitors judge a text that is stored as a file, because it is long or has a file name.
 
 use super::attachments::StoredFile;
 use crate::body::RequestBody;
@@ -20,7 +20,7 @@ impl HttpSession {
         publication: &Publication<'_>,
         body: &mut RequestBody,
     ) -> Result<Option<Bytes>, HttpError> {
-        let is_reading = publication.filename.as_deref() == Some("")
+        let is_reading = publication.is_file_only
             && publication.due.is_none()
             && !publication.is_transient
             && (self.shared.server).is_monitored(&publication.channel, Now::read());
