@@ -88,6 +88,9 @@ UP = {
     "space in a name": page(b"Served By: web1"),
     "space before a colon": page(b"Content-Encoding : gzip", body=gzip.compress(PAGE)),
     "line without a colon": page(b"hello"),
+    "two spaces in the status line": page(status=b"HTTP/1.1  200 OK"),
+    "carriage return alone": page(b"A: b\rC: d"),
+    "length that is no number": page(b"Content-Length: many"),
     "control byte in a cookie": page(b"Set-Cookie: a=\x01b"),
     "Latin-1 in a header": page(b"Server: caf\xe9"),
     "large header": page(b"Policy: " + b"x" * 200_000),
@@ -146,10 +149,7 @@ UP_ONLY_FOR_HUB = {
 UP_ONLY_FOR_BROWSER = {
     # A condition is about the source of a page, which the hub does not render.
     "character reference": page(body=b"<p>B&uuml;ro</p>"),
-    # The hub's HTTP library has no option for these violations.
-    "two spaces in the status line": page(status=b"HTTP/1.1  200 OK"),
-    "carriage return alone": page(b"A: b\rC: d"),
-    "length that is no number": page(b"Content-Length: many"),
+    # The hub's HTTP library has no option for these violations, which matter only to a condition on the body.
     "chunks announced but absent in HTTP/1.0": chunked(PAGE, status=b"HTTP/1.0 200 OK"),
     "chunks with bare line feeds": chunked(CHUNK.replace(b"\r\n", b"\n") + b"0\n\n"),
 }

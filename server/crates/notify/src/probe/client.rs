@@ -3,6 +3,7 @@
 //! hyper speaks the protocol, because ureq cannot tolerate the malformed headers that browsers do.
 //! It reads and writes only buffers, so it needs no runtime, and the stream keeps its own deadline.
 
+use super::head;
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http1::{Builder, Connection};
 use hyper::rt::ReadBufCursor;
@@ -122,22 +123,14 @@ impl<S: Read + Write> Driver<S> {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
             result => result?,
         };
-        if !std::mem::replace(&mut buffers.has_started, true) {
-            normalize_version(&mut input[..len]);
-        }
         buffers.input.extend_from_slice(&input[..len]);
         buffers.is_closed = len == 0;
+        if !buffers.has_head {
+            let Buffers { input, .. } = &mut *buffers;
+            buffers.has_head =
+                head::repair(input, len) || input.len() > MAX_HEADER_BYTES || len == 0;
+        }
         Ok(())
-    }
-}
-
-/// Makes the `start` of a response say HTTP/1.1. hyper would refuse a version in lowercase, and
-/// HTTP/1.0 with a `Transfer-Encoding`, which simple proxies pass on.
-fn normalize_version(start: &mut [u8]) {
-    if let Some(version) = start.first_chunk_mut::<8>()
-        && version[..7].eq_ignore_ascii_case(b"HTTP/1.")
-    {
-        *version = *b"HTTP/1.1";
     }
 }
 
@@ -145,8 +138,8 @@ fn normalize_version(start: &mut [u8]) {
 struct Buffers {
     input: Vec<u8>,
     output: Vec<u8>,
-    /// Whether any input has arrived.
-    has_started: bool,
+    /// Whether the head of the response has arrived. Until then, hyper gets no input.
+    has_head: bool,
     /// Whether the input has ended.
     is_closed: bool,
 }
@@ -162,7 +155,7 @@ impl hyper::rt::Read for SharedBuffers {
         mut cursor: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
         let mut buffers = self.0.borrow_mut();
-        if buffers.input.is_empty() && !buffers.is_closed {
+        if !buffers.has_head || buffers.input.is_empty() && !buffers.is_closed {
             return Poll::Pending;
         }
         let len = cursor.remaining().min(buffers.input.len());

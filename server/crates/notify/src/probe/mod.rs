@@ -11,6 +11,7 @@ mod compression;
 mod cookies;
 mod dns;
 mod error;
+mod head;
 mod http;
 mod plan;
 mod socket;
