@@ -78,6 +78,8 @@ UP = {
     "HTTP/1.0": page(status=b"HTTP/1.0 200 OK"),
     "status line in lowercase": page(status=b"http/1.1 200 ok"),
     "chunks in HTTP/1.0": chunked(CHUNK + b"0\r\n\r\n", status=b"HTTP/1.0 200 OK"),
+    "chunks announced but absent in HTTP/1.0": chunked(PAGE, status=b"HTTP/1.0 200 OK"),
+    "chunks with bare line feeds": chunked(CHUNK.replace(b"\r\n", b"\n") + b"0\n\n"),
     "no reason phrase": page(status=b"HTTP/1.1 200"),
     "reason phrase in Latin-1": page(status=b"HTTP/1.1 200 Tr\xe8s bien"),
     "empty line before the status": b"\r\n" + page(),
@@ -149,9 +151,6 @@ UP_ONLY_FOR_HUB = {
 UP_ONLY_FOR_BROWSER = {
     # A condition is about the source of a page, which the hub does not render.
     "character reference": page(body=b"<p>B&uuml;ro</p>"),
-    # The hub's HTTP library has no option for these violations, which matter only to a condition on the body.
-    "chunks announced but absent in HTTP/1.0": chunked(PAGE, status=b"HTTP/1.0 200 OK"),
-    "chunks with bare line feeds": chunked(CHUNK.replace(b"\r\n", b"\n") + b"0\n\n"),
 }
 
 

@@ -3,7 +3,8 @@
 //! hyper speaks the protocol, because ureq cannot tolerate the malformed headers that browsers do.
 //! It reads and writes only buffers, so it needs no runtime, and the stream keeps its own deadline.
 
-use super::head;
+use super::chunks::ChunkRepair;
+use super::head::{self, Head};
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http1::{Builder, Connection};
 use hyper::rt::ReadBufCursor;
@@ -123,13 +124,7 @@ impl<S: Read + Write> Driver<S> {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
             result => result?,
         };
-        buffers.input.extend_from_slice(&input[..len]);
-        buffers.is_closed = len == 0;
-        if !buffers.has_head {
-            let Buffers { input, .. } = &mut *buffers;
-            buffers.has_head =
-                head::repair(input, len) || input.len() > MAX_HEADER_BYTES || len == 0;
-        }
+        buffers.receive(&input[..len]);
         Ok(())
     }
 }
@@ -142,6 +137,32 @@ struct Buffers {
     has_head: bool,
     /// Whether the input has ended.
     is_closed: bool,
+    /// `Some` in a chunked body.
+    chunks: Option<ChunkRepair>,
+}
+
+impl Buffers {
+    /// Adds `bytes` to the input, and repairs it. No bytes are its end.
+    fn receive(&mut self, bytes: &[u8]) {
+        self.is_closed = bytes.is_empty();
+        match &mut self.chunks {
+            Some(chunks) => chunks.copy(bytes, &mut self.input),
+            None => self.input.extend_from_slice(bytes),
+        }
+        if self.has_head {
+            return;
+        }
+        match head::repair(&mut self.input, bytes.len()) {
+            Head::Partial if self.input.len() <= MAX_HEADER_BYTES && !self.is_closed => return,
+            Head::Partial | Head::Other => {}
+            Head::Chunked(start) => {
+                let body = self.input.split_off(start);
+                let chunks = self.chunks.insert(ChunkRepair::new());
+                chunks.copy(&body, &mut self.input);
+            }
+        }
+        self.has_head = true;
+    }
 }
 
 /// What hyper takes for its socket.

@@ -6,6 +6,7 @@
 mod body;
 mod budget;
 mod check;
+mod chunks;
 mod client;
 mod compression;
 mod cookies;

@@ -58,11 +58,16 @@ fn odd_header_lines_are_tolerated() {
 }
 
 #[test]
-fn the_version_of_a_response_does_not_matter() {
-    for version in ["HTTP/1.0", "http/1.1"] {
-        let rest = "200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nopen\r\n0\r\n\r\n";
-        let host = answering(format!("{version} {rest}"));
-        assert_eq!(check(&format!("http://{host}")).body, "open", "{version}");
+fn chunks_are_read_as_browsers_read_them() {
+    for (version, body) in [
+        ("http/1.1", "4\r\nopen\r\n0\r\n\r\n"),
+        ("HTTP/1.1", "1\no\n3\npen\n0\n\n"),
+        // This version has no chunks, but simple proxies pass the header on.
+        ("HTTP/1.0", "open"),
+    ] {
+        let head = format!("{version} 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
+        let host = answering(head + body);
+        assert_eq!(check(&format!("http://{host}")).body, "open", "{body:?}");
     }
 }
 
