@@ -2,16 +2,17 @@
 
 use crate::fixture::{Fixture, NOTHING};
 use hubbub_simulation::{HOUR, Hub, MINUTE, SECOND, World, simulate};
-use hubbub_tests::client::brokers::Connect;
+use hubbub_tests::client::brokers::{Connect, Mqtt};
 
 simulate!(
     device_that_does_not_return_after_a_restart_is_down,
     device_that_does_not_move_to_another_server_is_down,
     device_may_return_without_its_will_or_within_its_keep_alive,
+    stored_will_follows_its_connection_at_once,
 );
 
 /// Connects a device whose will is not `online`. It stays connected while the result lives.
-fn connect(hub: &Hub, topic: &'static str) -> impl Sized + use<> {
+fn connect(hub: &Hub, topic: &'static str) -> Mqtt {
     let device = Connect {
         id: topic,
         will: Some((topic, 0)),
@@ -79,4 +80,26 @@ fn device_may_return_without_its_will_or_within_its_keep_alive(world: &World) {
     assert_eq!(f.unresolved(), NOTHING);
     world.advance(MINUTE);
     assert_eq!(f.unresolved(), ["plug.sleepy should-be-online"]);
+}
+
+fn stored_will_follows_its_connection_at_once(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add plug/+ expect="== online""#);
+    for (is_crash, dead) in [(false, "plug/a"), (true, "plug/b")] {
+        let leaving = connect(&f.hub, "plug/leaves");
+        world.advance(32 * SECOND);
+        let _dead = connect(&f.hub, dead);
+        leaving.disconnect();
+        if is_crash {
+            world.advance(SECOND / 10);
+            f.hub.kill();
+        } else {
+            f.hub.stop();
+        }
+        world.suspend(HOUR);
+        f = Fixture::start(world.hub());
+        world.advance(6 * MINUTE);
+    }
+    let expected = ["plug.a should-be-online", "plug.b should-be-online"];
+    assert_eq!(f.unresolved(), expected);
 }

@@ -281,8 +281,8 @@ impl ActiveConnection {
 
         state.expiry_s = expiry_s;
         // A normal disconnect discards the will.
-        if code == SUCCESS {
-            state.will = None;
+        if let Some(will) = state.will.take_if(|_| code == SUCCESS) {
+            self.mqtt.will_store.touch(&will.channel);
         }
         self.is_closing = true;
         Ok(())

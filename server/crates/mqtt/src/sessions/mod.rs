@@ -17,6 +17,7 @@ mod dispatch;
 pub(crate) mod hold;
 pub(crate) mod index;
 mod lease;
+mod monitored_wills;
 pub(crate) mod packet_ids;
 pub(crate) mod record;
 mod redelivery;
@@ -26,19 +27,19 @@ mod timers;
 
 use self::buffer::WriteBuffer;
 use self::index::{SESSION_BYTES, SessionIndex, StoredSession};
+use self::monitored_wills::InterruptedWill;
 use self::record::{PendingWill, SessionKey, Will};
 use super::queue::QueueEntry;
 use super::quota;
 use super::retained::RetainedStore;
 use super::session::{LiveSession, MESSAGE_COST, Outbound, SessionState};
 use futures::future::{FutureExt, ready};
-use hubbub_app::MonitoredWills;
-use hubbub_app::Server;
 use hubbub_app::history::tail::await_commits;
 use hubbub_app::mqtt::db::session_queue;
 use hubbub_app::mqtt::db::sessions::{
     self, AttachOutcome, AttachRequest, Fence, MqttIdentity, Mutation, SessionId,
 };
+use hubbub_app::{Server, WillStore};
 use hubbub_broker::quota::{Tenant, Tier, exceeded};
 use hubbub_broker::{Client, CloseReason, LogLimit, TurnContext};
 use hubbub_net::rt;
@@ -72,6 +73,9 @@ pub struct Mqtt {
     has_targets: AtomicBool,
     buffer: Arc<WriteBuffer>,
     log_limit: Mutex<LogLimit>,
+    pub(super) will_store: WillStore,
+    /// The wills of the connections that have ended while the server drains.
+    interrupted_wills: Mutex<Vec<InterruptedWill>>,
 }
 
 /// The session parameters from a client's `CONNECT`.
@@ -116,6 +120,8 @@ impl Mqtt {
             has_targets: AtomicBool::new(false),
             buffer: Arc::default(),
             log_limit: Mutex::default(),
+            will_store: WillStore::new(server.clone()),
+            interrupted_wills: Mutex::default(),
         });
 
         let buffer = mqtt.buffer.clone();
@@ -148,23 +154,7 @@ impl Mqtt {
         rt::spawn(timers::expire_sessions(self.server.store.clone()));
         rt::spawn(self.clone().publish_delayed_wills());
         rt::spawn(self.clone().run_redelivery());
-        let this = self.clone();
-        let collect = move |wills: &mut MonitoredWills<'_>| this.collect_wills(wills);
-        rt::spawn(hubbub_app::watch_wills(self.server.clone(), collect));
-    }
-
-    fn collect_wills(&self, wills: &mut MonitoredWills<'_>) {
-        let connected: Vec<_> = self.connected.lock().values().cloned().collect();
-        for session in connected {
-            let state = session.state.lock();
-            if let Some(will) = &state.will {
-                // A client may notice only at its next ping that the server has gone.
-                let wait_s = u64::from(will.keep_alive_s) * 3 / 2
-                    + u64::from(will.delay_s.min(state.expiry_s));
-                let wait = Duration::from_secs(wait_s);
-                wills.add(&will.channel, will.message.payload.get(), wait);
-            }
-        }
+        rt::spawn(self.clone().keep_wills_stored());
     }
 
     /// Detaches all connected sessions and flushes the write-behind buffers.
@@ -179,6 +169,7 @@ impl Mqtt {
         drop(turn);
         let _ = self.buffer.sync().await;
         self.retained.flush().await;
+        self.save_wills().await;
     }
 
     /// Logs a rejected packet. Before MQTT 5, clients receive no reason, so the log is the only
@@ -311,7 +302,11 @@ impl Mqtt {
         turn: &mut TurnContext,
     ) -> Arc<LiveSession> {
         let session = opened.session;
-        session.state.lock().will = opened.will;
+        if let Some(will) = opened.will {
+            let channel = will.channel.clone();
+            session.state.lock().will = Some(will);
+            self.will_store.touch(&channel);
+        }
         session.load_stored(opened.backlog, opened.position, turn);
         session.register_filters(turn);
         if session.is_persistent() {
@@ -583,7 +578,7 @@ impl Mqtt {
             self.queue_redelivery(session, turn);
         }
 
-        let will = session.state.lock().will.take();
+        let will = self.take_will(session);
         let mut will = will.map(|will| session.pending_will(will));
         let mut state = session.state.lock();
         if let Some(mut outbound) = state.outbound.take() {

@@ -43,7 +43,7 @@ impl fmt::Display for SessionKey {
 }
 
 /// A message that is published when a client's connection is lost.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Will {
     pub channel: String,
     pub message: ItemBuf<'static>,

@@ -10,6 +10,9 @@ use super::readings::{Arrival, Readings};
 use super::record;
 use crate::context::{Result, Server, SqlResult};
 use crate::paging::delivery::Wakeups;
+use async_lock::Mutex;
+use event_listener::Event;
+use futures::future::select;
 use hubbub_net::rt;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
@@ -17,10 +20,12 @@ use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{HubLock, SqlExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// How often the stored wills follow the connections.
-const SAVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between two saves, because each looks at all connections.
+const SAVE_PAUSE: Duration = Duration::from_millis(50);
+/// How often a server looks for the wills that others have left behind.
+const ORPHAN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long it may take to notice that a server has gone.
 const DETECTION_TIME: Duration = Duration::from_secs(15);
 /// How long any device may take to reconnect. After a power cut, its router must start first.
@@ -35,7 +40,7 @@ struct Will {
 /// Wills by their channel.
 type Wills = BTreeMap<String, Will>;
 
-/// The wills of a server's connected clients that monitors would judge.
+/// The wills of a server's clients that monitors would judge.
 pub struct MonitoredWills<'a> {
     server: &'a Server,
     wills: Wills,
@@ -45,8 +50,7 @@ impl MonitoredWills<'_> {
     /// Adds the will of a client, if a monitor has conditions on its channel. Once its server has
     /// gone, the client gets at least `wait` to return.
     pub fn add(&mut self, channel: &str, payload: Payload<'_>, wait: Duration) {
-        let definitions = self.server.effects.monitors.get(channel);
-        if payload.len() <= MAX_SHORT_TEXT_BYTES && !definitions.conditions(channel).is_empty() {
+        if payload.len() <= MAX_SHORT_TEXT_BYTES && is_judged(self.server, channel) {
             let will = Will {
                 // PostgreSQL cannot store a NUL.
                 payload: Reading::published(payload).text().replace('\0', ""),
@@ -57,43 +61,106 @@ impl MonitoredWills<'_> {
     }
 }
 
-/// Stores the wills that `collect` adds, and judges those that a server has left behind, until the
-/// server drains.
-pub async fn watch_wills(server: Arc<Server>, collect: impl Fn(&mut MonitoredWills<'_>)) {
-    let mut stored = Wills::new();
-    let mut peers = Vec::new();
-    let mut stable_since = clock::now();
-    let mut may_have_orphans = true;
-    loop {
-        rt::sleep(SAVE_INTERVAL).await;
-        // A hub that has never had a monitor need not look at its connections.
-        if server.effects.monitors.etag() == 0 {
-            continue;
+fn is_judged(server: &Server, channel: &str) -> bool {
+    let definitions = server.effects.monitors.get(channel);
+    !definitions.conditions(channel).is_empty()
+}
+
+/// Keeps the database's copy of one server's wills up to date.
+pub struct WillStore {
+    server: Arc<Server>,
+    /// What the database has. The lock keeps the saves in order.
+    stored: Mutex<Wills>,
+    changed: Event,
+}
+
+impl WillStore {
+    pub fn new(server: Arc<Server>) -> WillStore {
+        WillStore {
+            server,
+            stored: Mutex::default(),
+            changed: Event::new(),
         }
+    }
+
+    /// Has the wills saved soon, because one for `channel` has come or gone.
+    pub fn touch(&self, channel: &str) {
+        if is_judged(&self.server, channel) {
+            self.changed.notify(1);
+        }
+    }
+
+    /// Replaces the stored wills with those that `collect` adds. Fails with `storage`.
+    pub async fn save(&self, collect: impl FnOnce(&mut MonitoredWills<'_>)) -> Result<()> {
+        let server = &*self.server;
+        // A hub that has never had a monitor need not look at its connections.
+        if server.effects.monitors.etag() == 0 || server.is_drill() {
+            return Ok(());
+        }
+        let mut stored = self.stored.lock().await;
         let mut current = MonitoredWills {
-            server: &server,
+            server,
             wills: Wills::new(),
         };
         collect(&mut current);
-        // The connections that the hub closes to restart must keep their wills.
-        if server.broker.is_draining() || server.is_drill() {
+        if current.wills != *stored {
+            write_changes(server, &stored, &current.wills).await?;
+            *stored = current.wills;
+        }
+        Ok(())
+    }
+
+    /// Saves whenever a will or a monitor changes, and judges the wills that a server has left
+    /// behind, until the server drains.
+    pub async fn run(&self, collect: impl Fn(&mut MonitoredWills<'_>)) {
+        let server = &self.server;
+        let mut orphans = Orphans::new();
+        let mut next_search = clock::now() + ORPHAN_INTERVAL;
+        while !server.broker.is_draining() {
+            let monitors = &server.effects.monitors;
+            let changed = select(self.changed.listen(), monitors.changed.listen());
+            let is_saved = self.save(&collect).await.is_ok();
+            if clock::now() >= next_search {
+                orphans.search(server, is_saved).await;
+                next_search = clock::now() + ORPHAN_INTERVAL;
+            }
+            rt::sleep(SAVE_PAUSE).await;
+            rt::timeout_at(next_search, changed).await;
+        }
+    }
+}
+
+/// A server's search for the wills of servers that have gone.
+struct Orphans {
+    peers: Vec<String>,
+    /// Since when devices could have reconnected, and their servers have stored their wills.
+    stable_since: Instant,
+    may_exist: bool,
+}
+
+impl Orphans {
+    fn new() -> Orphans {
+        Orphans {
+            peers: Vec::new(),
+            stable_since: clock::now(),
+            may_exist: true,
+        }
+    }
+
+    /// Judges the orphans that are due. `is_saved` tells whether this server's own wills are stored.
+    async fn search(&mut self, server: &Server, is_saved: bool) {
+        if server.effects.monitors.etag() == 0 || server.is_drill() {
             return;
         }
-        let current = current.wills;
-        let is_saved = current == stored || save(&server, &stored, &current).await.is_ok();
-        if is_saved {
-            stored = current;
+        let last_peers = std::mem::replace(&mut self.peers, linked_peers(server));
+        if self.peers != last_peers || !is_saved || !server.cluster.is_ready() {
+            self.stable_since = clock::now();
+            self.may_exist = true;
         }
-
-        let last_peers = std::mem::replace(&mut peers, linked_peers(&server));
-        if peers != last_peers || !is_saved || !server.cluster.is_ready() {
-            stable_since = clock::now();
-            may_have_orphans = true;
-        }
-        if may_have_orphans {
-            let may_judge = clock::since(stable_since) >= RECONNECT_TIME;
-            let handled = handle_orphans(&server, peers.clone(), may_judge).await;
-            may_have_orphans = handled.unwrap_or(true);
+        if self.may_exist {
+            let may_judge = clock::since(self.stable_since) >= RECONNECT_TIME;
+            let handled = handle_orphans(server, self.peers.clone(), may_judge).await;
+            self.may_exist = handled.unwrap_or(true);
         }
     }
 }
@@ -108,7 +175,7 @@ fn linked_peers(server: &Server) -> Vec<String> {
 }
 
 /// Changes this server's wills from `old` to `new`. Fails with `storage`.
-async fn save(server: &Server, old: &Wills, new: &Wills) -> Result<()> {
+async fn write_changes(server: &Server, old: &Wills, new: &Wills) -> Result<()> {
     let gone = Vec::from_iter(old.keys().filter(|key| !new.contains_key(*key)).cloned());
     let mut changed = new.clone();
     changed.retain(|channel, will| old.get(channel) != Some(will));
