@@ -9,6 +9,7 @@ use serde_json::json;
 simulate!(
     blind_conditions_notify_once_also_across_downtime,
     later_blind_condition_is_not_hidden_by_the_first,
+    stored_condition_that_can_hardly_fail_is_blind,
     partial_updates_are_normal,
     longer_schedule_extends_the_hour,
     each_expectation_has_its_own_deadline,
@@ -48,6 +49,41 @@ fn blind_conditions_notify_once_also_across_downtime(world: &World) {
     assert_eq!(f.monitor_state("freezer"), "no-data");
     f.reading(world, "freezer", "-18");
     assert_eq!(f.monitor_state("freezer"), "up");
+}
+
+fn stored_condition_that_can_hardly_fail_is_blind(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    Receiver.set_body("shop", "error: no database");
+    let url = Receiver.url("shop");
+    f.run(&format!(
+        r#"monitor add shop probe={url} expect="body != 0""#
+    ));
+    f.run(r#"monitor add pump expect="state != 0""#);
+    f.run(r#"monitor add room expect="name == 0""#);
+    f.hub.stop();
+    // An earlier release has accepted these conditions.
+    for (channel, limit) in [("shop", "error"), ("pump", "error,fault"), ("room", "a,b")] {
+        world.sql(&format!(
+            "UPDATE monitor SET criteria = replace(criteria, '= 0', '= {limit}')
+            WHERE channel = '{channel}'"
+        ));
+    }
+
+    f = Fixture::start(world.hub());
+    for _ in 0..2 {
+        f.reading(world, "pump", r#"{"state":"error"}"#);
+        f.reading(world, "room", r#"{"name":"a,b"}"#);
+        let states = ["shop", "pump", "room"].map(|channel| f.monitor_state(channel));
+        assert_eq!(states, ["no-data", "no-data", "up"]);
+        world.advance(31 * MINUTE);
+    }
+    assert_eq!(f.unresolved(), ["pump no-data", "shop no-data"]);
+    assert!(text(&f.alert("shop", "no-data")["text"]).contains("body not contains TEXT"));
+
+    f.run(r#"monitor add pump expect="state != error and state != fault""#);
+    f.reading(world, "pump", r#"{"state":"idle"}"#);
+    assert_eq!(f.monitor_state("pump"), "up");
+    assert_eq!(f.unresolved(), ["shop no-data"]);
 }
 
 fn later_blind_condition_is_not_hidden_by_the_first(world: &World) {

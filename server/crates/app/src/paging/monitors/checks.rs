@@ -160,6 +160,21 @@ pub(super) fn check_fields(monitor: &MonitorDefinition) -> Result<()> {
     Ok(())
 }
 
+/// Returns advice if a condition of `monitor` holds for nearly every value. Such a condition is
+/// refused, but an earlier release may have stored it.
+pub(super) fn vacuity(monitor: &MonitorDefinition, condition: &Condition) -> Option<&'static str> {
+    let holds_by_default = match condition.operator {
+        Operator::NotEqual => true,
+        Operator::Contains => condition.limit.is_empty(),
+        _ => false,
+    };
+    if !holds_by_default {
+        return None;
+    }
+    let of_probe = || misunderstanding(monitor.source.probe()?, condition);
+    condition.misunderstood_limit().or_else(of_probe)
+}
+
 /// Returns advice if `condition` does not fit the fields of a probe's checks.
 fn misunderstanding(probe: &Probe, condition: &Condition) -> Option<&'static str> {
     let Condition {

@@ -1,5 +1,6 @@
 //! What a monitor watches, and how. Readings and timers never change this.
 
+use super::checks;
 use super::condition::Condition;
 use super::rules::{Rule, RuleSubject, WARNING_PRIORITY};
 use hubbub_notify::probe::Probe;
@@ -198,8 +199,13 @@ impl MonitorDefinition {
     }
 
     fn rule(&self, subject: RuleSubject, is_warning: bool) -> Rule {
+        let vacuity = match &subject {
+            RuleSubject::Condition(condition) => checks::vacuity(self, condition),
+            RuleSubject::Probe | RuleSubject::Certificate => None,
+        };
         Rule {
             subject,
+            vacuity,
             priority: if is_warning {
                 WARNING_PRIORITY
             } else {

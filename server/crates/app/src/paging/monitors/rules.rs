@@ -45,6 +45,9 @@ pub(crate) struct Rule {
     /// Whether it comes from the monitor that has set the channel's schedule. Only such rules decide
     /// whether a reading is a report.
     pub is_scheduled: bool,
+    /// Advice, if the condition could hardly fail. Its good values are then no evidence, so that it
+    /// stays blind.
+    pub vacuity: Option<&'static str>,
 }
 
 #[derive(Clone, PartialEq, Eq)]

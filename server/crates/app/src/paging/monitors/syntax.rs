@@ -125,8 +125,6 @@ impl Condition {
         let field = self.field.as_deref().unwrap_or_default();
         let (written_field, _) = self.text.split_at(field_len(&self.text));
         let is_literal_field = written_field.ends_with(['"', '\'']);
-        let is_literal_limit = self.text.ends_with(['"', '\'']);
-        let is_pattern = operator.is_equality() && !is_literal_limit;
 
         let is_age = duration::parse(limit).is_ok_and(|age| !age.is_zero());
         Some(match self.function {
@@ -142,26 +140,32 @@ impl Condition {
             _ if !is_literal_field && field.contains(['[', '*']) => {
                 "a field is one path, such as sensors.0.temperature"
             }
-            _ if is_pattern && limit.starts_with(['[', '{']) => {
-                "check a list or an object by its length or its entries, as in \
-                 'length(errors) == 0' or 'tags contains ready'"
-            }
-            _ if is_pattern && (limit.starts_with('*') || limit.ends_with(['*', ')'])) => {
-                "a value has no wildcards or functions; write 'state contains run' or \
-                 'status == 200,401', or put a literal value in quotes"
-            }
-            _ if is_pattern && self.statuses.is_empty() && is_list(limit) => {
-                "only statuses of HTTP have lists and ranges; write 'state != error and state != \
-                 fault' or 'code >= 1 and code <= 9', or put a literal value in quotes"
-            }
-            _ if !is_literal_limit && limit.contains(" AND ") => {
-                "join whole conditions, as in 'state != error and state != fault'"
-            }
-            _ if operator.is_search() && limit.is_empty() => {
-                "every text contains the empty one; write 'length(name) > 0'"
-            }
-            _ => return None,
+            _ => return self.misunderstood_limit(),
         })
+    }
+
+    /// Returns advice if the limit looks like more than the one text that it is.
+    pub(super) fn misunderstood_limit(&self) -> Option<&'static str> {
+        let (operator, limit) = (self.operator, self.limit.as_str());
+        let is_literal_limit = self.text.ends_with(['"', '\'']);
+        let is_pattern = operator.is_equality() && !is_literal_limit;
+        let advice = if is_pattern && limit.starts_with(['[', '{']) {
+            "check a list or an object by its length or its entries, as in \
+             'length(errors) == 0' or 'tags contains ready'"
+        } else if is_pattern && (limit.starts_with('*') || limit.ends_with(['*', ')'])) {
+            "a value has no wildcards or functions; write 'state contains run' or \
+             'status == 200,401', or put a literal value in quotes"
+        } else if is_pattern && self.statuses.is_empty() && is_list(limit) {
+            "only statuses of HTTP have lists and ranges; write 'state != error and state != \
+             fault' or 'code >= 1 and code <= 9', or put a literal value in quotes"
+        } else if !is_literal_limit && limit.contains(" AND ") {
+            "join whole conditions, as in 'state != error and state != fault'"
+        } else if operator.is_search() && limit.is_empty() {
+            "every text contains the empty one; write 'length(name) > 0'"
+        } else {
+            return None;
+        };
+        Some(advice)
     }
 
     /// Returns the `bad-argument` error for a condition that is well-formed, but of no use.
