@@ -60,6 +60,7 @@ fn stored_condition_that_can_hardly_fail_is_blind(world: &World) {
     ));
     f.run(r#"monitor add pump expect="state != 0""#);
     f.run(r#"monitor add room expect="name == 0""#);
+    f.reading(world, "pump", r#"{"state":1}"#);
     f.hub.stop();
     // An earlier release has accepted these conditions.
     for (channel, limit) in [("shop", "error"), ("pump", "error,fault"), ("room", "a,b")] {
@@ -70,6 +71,7 @@ fn stored_condition_that_can_hardly_fail_is_blind(world: &World) {
     }
 
     f = Fixture::start(world.hub());
+    assert_eq!(f.monitor_state("pump"), "no-data");
     for _ in 0..2 {
         f.reading(world, "pump", r#"{"state":"error"}"#);
         f.reading(world, "room", r#"{"name":"a,b"}"#);

@@ -96,7 +96,7 @@ fn stored_will_follows_its_connection_at_once(world: &World) {
         } else {
             f.hub.stop();
         }
-        world.suspend(HOUR);
+        world.suspend(SECOND);
         f = Fixture::start(world.hub());
         world.advance(6 * MINUTE);
     }

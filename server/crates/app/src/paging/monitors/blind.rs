@@ -26,6 +26,26 @@ pub(crate) struct BlindSpot {
     pub is_reported: bool,
 }
 
+/// Makes the conditions that [can hardly fail](super::rules::Rule::vacuity) blind from `now` on, unless
+/// they are.
+pub(super) fn mark_vacuous(monitor: &mut Monitor, now: Timestamp) {
+    let verdicts = &mut monitor.state.verdicts;
+    for rule in &monitor.rules {
+        if let Some((condition, advice)) = rule.condition().zip(rule.vacuity)
+            && (rule.pattern.is_none() || verdicts.rules.contains_key(rule.key()))
+        {
+            let spot = verdicts.blind.entry(rule.key().to_owned());
+            spot.or_insert_with(|| BlindSpot {
+                since: now,
+                hlc: Hlc::ZERO,
+                cause: NoValue::Unusable,
+                text: format!("'{}' can hardly fail: {advice}", condition.text),
+                is_reported: false,
+            });
+        }
+    }
+}
+
 /// Returns the next step of the alert, with its due time.
 pub(super) fn next_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
     let verdicts = &monitor.state.verdicts;

@@ -23,16 +23,8 @@ impl Monitor {
             let key = rule.key();
             for span in readings.spans.get(key).into_iter().flatten() {
                 let spot = verdicts.blind.get(key);
-                if let Some((condition, advice)) = rule.condition().zip(rule.vacuity) {
-                    let spot = verdicts.blind.entry(key.to_owned());
-                    spot.or_insert_with(|| BlindSpot {
-                        since: to_database_time(span.start),
-                        hlc: span.end.hlc,
-                        cause: NoValue::Unusable,
-                        text: format!("'{}' can hardly fail: {advice}", condition.text),
-                        is_reported: false,
-                    });
-                } else if spot.is_some_and(|spot| unless_ahead(spot.hlc) <= span.end.hlc) {
+                let is_over = spot.is_some_and(|spot| unless_ahead(spot.hlc) <= span.end.hlc);
+                if is_over && rule.vacuity.is_none() {
                     verdicts.blind.remove(key);
                 }
                 let state = verdicts.rules.entry(key.to_owned()).or_default();

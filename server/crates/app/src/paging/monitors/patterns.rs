@@ -5,6 +5,7 @@
 //! becomes a monitor only through [`PatternMonitors::complete`], so changing a pattern need not
 //! rewrite the rows.
 
+use super::blind;
 use super::db::{self, MonitorRow};
 use super::definition::{MonitorDefinition, MonitorSource};
 use super::monitor::{Monitor, Verdicts};
@@ -132,11 +133,13 @@ impl PatternMonitors {
             let rule = rules.iter().find(|rule| rule.key() == key);
             rule.is_some_and(|rule| rule.pattern.is_none() || states.contains_key(key))
         });
-        Monitor {
+        let mut monitor = Monitor {
             definition,
             state,
             rules,
-        }
+        };
+        blind::mark_vacuous(&mut monitor, now);
+        monitor
     }
 
     /// Stores the row of a new device, if any pattern that covers it has room. Returns `false`

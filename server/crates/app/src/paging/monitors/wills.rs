@@ -26,8 +26,6 @@ use std::time::{Duration, Instant};
 const SAVE_PAUSE: Duration = Duration::from_millis(50);
 /// How often a server looks for the wills that others have left behind.
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(10);
-/// How long it may take to notice that a server has gone.
-const DETECTION_TIME: Duration = Duration::from_secs(15);
 /// How long any device may take to reconnect. After a power cut, its router must start first.
 const RECONNECT_TIME: Duration = Duration::from_secs(300);
 
@@ -115,7 +113,7 @@ impl WillStore {
     pub async fn run(&self, collect: impl Fn(&mut MonitoredWills<'_>)) {
         let server = &self.server;
         let mut orphans = Orphans::new();
-        let mut next_search = clock::now() + ORPHAN_INTERVAL;
+        let mut next_search = clock::now();
         while !server.broker.is_draining() {
             let monitors = &server.effects.monitors;
             let changed = select(self.changed.listen(), monitors.changed.listen());
@@ -244,7 +242,7 @@ fn take_due_orphans(sql: &mut dyn HubLock) -> SqlResult<Vec<(String, String)>> {
     let mut due = Vec::new();
     for (channel, payload, orphaned_at) in sql.query::<(String, String, Timestamp)>(delete, &[])? {
         let reported_at = db::find(sql, &channel)?.and_then(|row| row.state.success_at);
-        if reported_at < Some(orphaned_at - DETECTION_TIME) {
+        if reported_at < Some(orphaned_at) {
             due.push((channel, payload));
         }
     }
