@@ -7,6 +7,7 @@ The hub must start without accounts. Needs the prerequisites of browser.py.
 
 import json
 import os
+import re
 import shutil
 import sys
 
@@ -65,6 +66,35 @@ def lists_all_channels_newest_first(desk, phone):
     expect(cards(desk).locator(".content")).to_have_text(["@ann look", *(f"run {n}" for n in reversed(range(252)))])
 
 
+def search_lists_results_in_place_and_reads_nothing(desk, phone):
+    unread = command("conversations", tokens["ann"])["conversations"]
+    desk.keyboard.press("Control+f")
+    expect(desk.get_by_role("searchbox", name="Search")).to_be_focused()
+    desk.keyboard.type("run")
+    expect(cards(desk).first).to_contain_text("run 251")
+    expect(cards(desk).first).to_be_in_viewport()
+    expect(cards(desk).first.locator("mark")).to_have_text("run")
+    scroll_to_end(desk, 252)
+    desk.get_by_role("searchbox", name="Search").fill("run 137")
+    expect(cards(desk).locator(".content")).to_have_text(["run 137"])
+    desk.keyboard.press("ArrowDown")
+    expect(cards(desk)).to_be_focused()
+    audit(desk, "inbox-search")
+    for _ in range(2):
+        desk.keyboard.press("Escape")
+    expect(desk.get_by_role("search")).to_be_hidden()
+    expect(desk.locator(".inbox")).to_be_focused()
+    expect(cards(desk).first).to_contain_text("@ann look")
+
+    click(phone, "Search (Ctrl F)")
+    phone.keyboard.type("nowhere")
+    expect(phone.get_by_role("search")).to_contain_text("No results")
+    phone.get_by_role("link", name="Unread", exact=True).click()
+    expect(phone.get_by_role("search")).to_be_hidden()
+    expect(cards(phone).first).to_contain_text("@ann look")
+    assert command("conversations", tokens["ann"])["conversations"] == unread
+
+
 def updates_live_and_renders_every_field(desk, phone):
     send("ops", "_97 %_ of the **disk**", **RICH)
     card = cards(phone).first
@@ -96,6 +126,49 @@ def earlier_entries_open_by_keyboard(desk, phone):
         desk.keyboard.press(key)
     expect(desk.locator(".log .highlighted")).to_contain_text("@ann look")
     expect(desk.locator(".log .card time")).to_be_visible()
+
+
+def search_result_opens_its_conversation(desk, phone):
+    command("msg", tokens["bob"], to="ann", data="the spare key")
+    desk.keyboard.press("Control+f")
+    desk.keyboard.type("run 137")
+    expect(desk.locator(".log .message .content")).to_have_text([re.compile("run 137")])
+    desk.keyboard.press("Alt+n")
+    expect(desk.get_by_role("search")).to_be_hidden()
+    desk.keyboard.press("Control+f")
+    desk.keyboard.type("spare")
+    expect(cards(desk).get_by_role("link")).to_have_text(["bob"])
+    cards(desk).locator(".content").click()
+    expect(desk.locator(".log .highlighted")).to_contain_text("the spare key")
+    expect(desk.get_by_role("search")).to_be_hidden()
+
+
+def ctrl_f_opens_a_search_or_reaches_the_browser(desk, phone):
+    def is_taken(page):
+        """Presses Ctrl F, and returns whether the client has kept it from the browser."""
+        page.evaluate("addEventListener('keydown', (event) => { window.lastKey = event; }, true)")
+        page.keyboard.press("Control+f")
+        return page.evaluate("lastKey.defaultPrevented")
+
+    names = desk.evaluate("""async () => {
+      const main = document.querySelector("script[type=module]").src;
+      return Object.keys((await import(new URL("core/names.js", main))).PAGE_TITLES);
+    }""")
+    for page in (desk, phone):
+        for url in (*(f"/?{name}" for name in names), "/?list", "/ops"):
+            page.evaluate("(url) => { history.pushState(null, '', url); dispatchEvent(new Event('popstate')); }", url)
+            has_search = url in ("/?inbox", "/ops") or (url == "/?list" and page is desk)
+            assert is_taken(page) == has_search, url
+            if has_search:
+                expect(page.get_by_role("searchbox", name="Search")).to_be_focused()
+                assert not is_taken(page), f"{url}: the second press"
+                page.keyboard.press("Escape")
+        for keys in ("F1", "Control+k"):
+            page.keyboard.press(keys)
+            expect(page.get_by_role("dialog")).to_be_visible()
+            assert not is_taken(page), keys
+            page.keyboard.press("Escape")
+    phone.keyboard.press("Alt+n")
 
 
 def desktop_notification_has_no_markdown_and_opens_the_link(desk, phone):
@@ -202,9 +275,12 @@ with sync_playwright() as playwright:
         log_in(page, f"{HUB}/?inbox", "ann")
     for step in (
         lists_all_channels_newest_first,
+        search_lists_results_in_place_and_reads_nothing,
         updates_live_and_renders_every_field,
         mark_all_read_empties_every_device_and_spares_later_chat,
         earlier_entries_open_by_keyboard,
+        search_result_opens_its_conversation,
+        ctrl_f_opens_a_search_or_reaches_the_browser,
         desktop_notification_has_no_markdown_and_opens_the_link,
         alert_keeps_its_links_and_labels,
         pattern_shows_earlier_messages,

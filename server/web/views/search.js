@@ -1,10 +1,9 @@
-// The search form. The message list displays the results.
+// The search form. It sits above the conversation or the inbox, which displays the results.
 
 /** @import { ViewContext } from "../core/app.js" */
 /** @import { Composer } from "./composer/composer.js" */
 
 import { sortConversations } from "../core/conversations.js";
-import { showsConversation } from "../core/names.js";
 import { $, $$, onEscape, onSubmit, query } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
 import { h, renderTree } from "../lib/tree.js";
@@ -31,6 +30,7 @@ export class SearchBar {
   #state;
   #actions;
   #bar = $("#search-bar");
+  #button = $("#toggle-search");
   #form = query("#search-bar form", HTMLFormElement);
   #input = query("#search-text", HTMLInputElement);
   #scope = query("#search-scope", HTMLSelectElement);
@@ -38,6 +38,7 @@ export class SearchBar {
   #since = query("#search-since", HTMLInputElement);
   #until = query("#search-until", HTMLInputElement);
   #timer = 0;
+  #isInInbox = false;
 
   /**
    * @param {ViewContext} context
@@ -46,10 +47,11 @@ export class SearchBar {
   constructor({ state, actions, on }, composer) {
     this.#state = state;
     this.#actions = actions;
-    $("#toggle-search").onclick = () => (this.isOpen ? this.close() : this.open());
+    this.#button.onclick = () => (this.isOpen ? this.close() : this.open());
     $("#toggle-filters").onclick = () => this.#showFilters($("#search-filters").hidden !== false);
     on("showSearch", (text) => this.open(text));
     on("conversationSwitched", () => this.hide());
+    on("route", () => this.#moveToPage());
 
     this.#form.oninput = () => {
       clearTimeout(this.#timer);
@@ -59,12 +61,14 @@ export class SearchBar {
     onEscape(this.#form, (event) => {
       event.preventDefault();
       this.close();
-      composer.focus();
+      if (this.#isInInbox) $(".inbox").focus({ preventScroll: true });
+      else composer.focus();
     });
     this.#input.onkeydown = (event) => {
       if (!["Enter", "ArrowUp", "ArrowDown"].includes(event.key)) return;
       event.preventDefault();
       if (state.search?.query.text !== this.#input.value.trim()) this.#search();
+      else if (this.#isInInbox) $$(".inbox .message")[0]?.focus();
       else $$(".log .message").at(-1)?.focus();
     };
   }
@@ -73,9 +77,17 @@ export class SearchBar {
     return !this.#bar.hidden;
   }
 
+  /** Whether the user could see and use the form: its pane is displayed, and no dialog covers it. */
+  get isAvailable() {
+    return this.#pane.checkVisibility() && !document.querySelector(":modal");
+  }
+
+  get #pane() {
+    return $(this.#isInInbox ? "#delivery" : "#conversation");
+  }
+
   /** Opens the form with the previous search, or with new words. */
   open(text = this.#input.value) {
-    if (!showsConversation(this.#state.page)) return;
     $("#conversation").classList.remove("members-overlay");
     this.#setOpen(true);
     this.#fillChoices();
@@ -88,7 +100,7 @@ export class SearchBar {
     this.#search();
   }
 
-  /** Ends the search and returns to the conversation. */
+  /** Ends the search and returns to the conversation or the inbox. */
   close() {
     this.hide();
     this.#endSearch();
@@ -128,8 +140,19 @@ export class SearchBar {
   /** @param {boolean} isOpen */
   #setOpen(isOpen) {
     this.#bar.hidden = !isOpen;
-    $("#conversation").classList.toggle("searching", isOpen);
-    $("#toggle-search").setAttribute("aria-pressed", String(isOpen));
+    this.#pane.classList.toggle("searching", isOpen);
+    this.#button.setAttribute("aria-pressed", String(isOpen));
+  }
+
+  /** Moves the form and its button into the inbox, or back to the conversation. */
+  #moveToPage() {
+    const isInbox = this.#state.page === "inbox";
+    if (!isInbox && !this.#isInInbox) return;
+    this.close();
+    this.#isInInbox = isInbox;
+    if (isInbox) $("#delivery > header").append(this.#button);
+    else $("#mute").before(this.#button);
+    this.#pane.querySelector("header")?.after(this.#bar);
   }
 
   /** @param {boolean} isShown */
@@ -174,6 +197,6 @@ export class SearchBar {
   #endSearch() {
     if (!this.#state.search) return;
     this.#actions.search.find(null);
-    this.#actions.history.open();
+    if (!this.#isInInbox) this.#actions.history.open();
   }
 }

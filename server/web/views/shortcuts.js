@@ -13,6 +13,7 @@ import { h } from "../lib/tree.js";
  * @property {RegExp} code Matches `KeyboardEvent.code`.
  * @property {string} label
  * @property {string} description
+ * @property {(views: Views) => boolean} [applies] If it returns false, the browser gets the keys.
  * @property {(views: Views, actions: Actions, code: string) => void} run
  */
 
@@ -69,6 +70,7 @@ const SHORTCUTS = [
     code: /^KeyF$/,
     label: `${CTRL} F`,
     description: "Search; press twice for the browser's search",
+    applies: ({ search }) => search.isAvailable && !search.isOpen,
     run: ({ search }) => search.open(),
   },
   {
@@ -126,13 +128,11 @@ function modifierOf({ altKey, ctrlKey, metaKey }) {
 export function installShortcuts(actions, views) {
   addEventListener("keydown", (event) => {
     if (event.shiftKey || views.loginForm.isOpen || views.signupForm.isOpen) return;
-    // A second Ctrl F falls through to the browser.
-    if (event.code === "KeyF" && views.search.isOpen) return;
 
     const shortcut = SHORTCUTS.find(
       ({ modifier, code }) => modifier === modifierOf(event) && code.test(event.code),
     );
-    if (!shortcut) return;
+    if (!shortcut || shortcut.applies?.(views) === false) return;
     event.preventDefault();
     shortcut.run(views, actions, event.code);
   });

@@ -132,7 +132,7 @@ fn inbox_shows_notifications_and_is_emptied_on_all_devices() {
     chromium
         .args([url(&hub, ""), hub.token()])
         .arg(program(AXE).get_program());
-    assert_eq!(collect_lines(Program::start(chromium)).len(), 11);
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 14);
 }
 
 #[test]

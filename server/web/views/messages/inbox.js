@@ -1,14 +1,16 @@
-// The inbox page: notifications and mentions from all of the user's channels, newest first.
+// The inbox page: notifications and mentions from all of the user's channels, newest first. During
+// a search, it lists the results instead.
 
-/** @import { ViewContext } from "../../core/app.js" */
+/** @import { ReadonlyState, ViewContext } from "../../core/app.js" */
 /** @import { Entry } from "../../core/inbox.js" */
 /** @import { Child } from "../../lib/tree.js" */
 /** @import { Page, PageView } from "../delivery/pane.js" */
 
 import { alertCard, alertOf } from "../../core/alerts.js";
 import { channelsWithEarlierChat, listInbox } from "../../core/inbox.js";
-import { channelKey, channelTitle, nameOf, previewUrl } from "../../core/names.js";
-import { $$ } from "../../lib/dom.js";
+import { channelKey, channelTitle, kindOf, nameOf, previewUrl, urlOf } from "../../core/names.js";
+import { conversationName } from "../../core/people.js";
+import { $, $$ } from "../../lib/dom.js";
 import { formatDate, formatList } from "../../lib/format.js";
 import { createElement, h, icon } from "../../lib/tree.js";
 import { button, hint } from "../controls.js";
@@ -21,7 +23,7 @@ const PAGE_SIZE = 50;
 const MAX_NAMED_CHANNELS = 3;
 
 /**
- * The arrow keys move between the entries, and Enter opens one.
+ * The arrow keys move between the entries, and Enter opens one. Escape returns to the search form.
  * @param {Event} event
  */
 function onKeyDown(event) {
@@ -31,6 +33,7 @@ function onKeyDown(event) {
   const index = rows.findIndex((row) => row.contains(document.activeElement));
   if (key === "ArrowDown") rows[index + 1]?.focus();
   else if (key === "ArrowUp") rows[index - 1]?.focus();
+  else if (key === "Escape") $("#search-text").focus();
   else if (key === "Enter" && target === rows[index]) rows[index]?.click();
   else return;
   event.preventDefault();
@@ -41,6 +44,8 @@ class Inbox {
   #actions;
   #redraw;
   #limit = PAGE_SIZE;
+  /** @type {object | undefined} The query whose results are listed. */
+  #searchQuery;
   /**
    * The rendered entries. An edit replaces the message, and so its element.
    * @type {WeakMap<Entry["message"], { element: HTMLElement, signature: string }>}
@@ -66,36 +71,56 @@ class Inbox {
 
   /** @returns {PageView} */
   render() {
-    const { conversations, query, serverAddresses } = this.#state;
-    const includesRead = query.inbox === "all";
-    const options = { limit: this.#limit, includesRead };
-    const { entries, hasMore, missing } = listInbox(conversations, options);
-    this.#actions.inbox.load(missing);
-    this.#actions.delivery.watchAlerts(entries.flatMap(({ message }) => alertOf(message) ?? []));
+    const { conversations, query, search } = this.#state;
+    if (search?.query !== this.#searchQuery) $("#delivery .page").scrollTop = 0;
+    this.#searchQuery = search?.query;
 
-    const isLoading = !serverAddresses || missing.length > 0;
+    const includesRead = query.inbox === "all";
     const hasUnread = listInbox(conversations, { limit: 0, includesRead: false }).hasMore;
     const content = h(
       "div",
       { class: "inbox", tabindex: -1, autofocus: true, onkeydown: onKeyDown },
-      this.#renderChatWarning(),
-      h("ol", {}, ...this.#renderEntries(entries)),
-      !hasMore && isLoading && h("p", { class: "soft", role: "status" }, "Loading…"),
-      !entries.length && !isLoading && this.#renderEmpty(includesRead),
-      hasMore && this.#moreButton,
+      ...(search ? this.#renderResults(search) : this.#renderNotifications(includesRead)),
     );
+    /** @type {(href: string, label: string, isSelected: boolean) => Child} */
+    const tab = (href, label, isSelected) =>
+      h("a", { href, "aria-current": isSelected && !search && "page" }, label);
     return {
-      tabs: [
-        h("a", { href: "/?inbox", "aria-current": !includesRead && "page" }, "Unread"),
-        h("a", { href: "/?inbox=all", "aria-current": includesRead && "page" }, "All"),
+      tabs: [tab("/?inbox", "Unread", !includesRead), tab("/?inbox=all", "All", includesRead)],
+      controls: [
+        hasUnread && !search && button("Mark all read", () => this.#actions.inbox.markAllRead()),
       ],
-      controls: [hasUnread && button("Mark all read", () => this.#actions.inbox.markAllRead())],
       content: [content],
     };
   }
 
+  /** @param {boolean} includesRead */
+  #renderNotifications(includesRead) {
+    const { conversations, serverAddresses } = this.#state;
+    const options = { limit: this.#limit, includesRead };
+    const { entries, hasMore, missing } = listInbox(conversations, options);
+    this.#actions.inbox.load(missing);
+
+    const isLoading = !serverAddresses || missing.length > 0;
+    return [
+      this.#renderChatWarning(),
+      this.#renderEntries(entries),
+      !hasMore && isLoading && h("p", { class: "soft", role: "status" }, "Loading…"),
+      !entries.length && !isLoading && this.#renderEmpty(includesRead),
+      hasMore && this.#moreButton,
+    ];
+  }
+
+  /** @param {NonNullable<ReadonlyState["search"]>} search */
+  #renderResults({ items, older, isTruncated, error }) {
+    const entries = items.map((message) => ({ key: message.key, message, isUnread: false }));
+    const hasMore = Boolean(older) && !isTruncated && !error;
+    return [this.#renderEntries(entries.reverse()), hasMore && this.#moreButton];
+  }
+
   #showOlder() {
-    this.#limit += PAGE_SIZE;
+    if (this.#state.search) this.#actions.search.loadOlder();
+    else this.#limit += PAGE_SIZE;
     this.#redraw();
   }
 
@@ -123,6 +148,7 @@ class Inbox {
 
   /** @param {Entry[]} entries */
   #renderEntries(entries) {
+    this.#actions.delivery.watchAlerts(entries.flatMap(({ message }) => alertOf(message) ?? []));
     /** @type {Child[]} */
     const children = [];
     let previousDate = formatDate(Date.now());
@@ -132,7 +158,7 @@ class Inbox {
       previousDate = date;
       children.push(this.#elementOf(entry));
     }
-    return children;
+    return h("ol", { key: "entries" }, ...children);
   }
 
   /**
@@ -158,11 +184,14 @@ class Inbox {
   #createElement({ key, message, isUnread }) {
     const { id, channel = "" } = message;
     const isPrivate = this.#state.conversations.get(key)?.isPrivate;
+    // Only a search lists direct messages.
+    const isDirect = kindOf(key) === "direct";
+    const source = isDirect ? key : channelKey(channel);
     const channelLink = h(
       "a",
-      { class: "label channel-link", href: previewUrl(channelKey(channel)) },
-      conversationIcon(this.#state, { key: channelKey(channel), isPrivate }),
-      h("bdi", {}, channelTitle(channel)),
+      { class: "label channel-link", href: isDirect ? urlOf(source) : previewUrl(source) },
+      conversationIcon(this.#state, { key: source, isPrivate }),
+      h("bdi", {}, isDirect ? conversationName(this.#state, source) : channelTitle(channel)),
       isUnread && h("span", { class: "unread-dot", role: "img", "aria-label": "Unread" }),
     );
     const layout = { showsTime: true, showsSender: true, hasSameColumns: false };
