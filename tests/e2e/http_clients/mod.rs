@@ -5,6 +5,7 @@
 
 mod browsers;
 mod curl;
+mod examples;
 mod guides;
 mod mobile_apps;
 mod node;
