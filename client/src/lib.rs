@@ -71,6 +71,7 @@ pub use client::alerts::{AlertBuilder, AlertFilter};
 pub use client::consumer::ConsumerConfig;
 pub use client::progress::Progress;
 pub use client::publish::PublishBuilder;
+pub use client::questions::Question;
 pub use client::search::SearchBuilder;
 pub use client::service::{IncomingRequest, Requests};
 pub use client::since::Since;
@@ -85,7 +86,7 @@ pub use hubbub_shared::message::{Headers, Seq, amendment, notification};
 pub use hubbub_shared::names::direct;
 pub use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
 pub use hubbub_shared::protocol::{
-    conversation, delivery, feedback, oncall, people, reply, report,
+    conversation, delivery, feedback, oncall, people, question, reply, report,
 };
 pub use hubbub_shared::{Code, DenialReason, Fingerprint, ProtocolError};
 pub use options::Options;

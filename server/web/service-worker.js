@@ -9,6 +9,10 @@ const worker = /** @type {ServiceWorkerGlobalScope} */ (/** @type {unknown} */ (
 
 const IMAGES = { icon: "/static/icons/192.png", badge: "/static/icons/badge.png" };
 const ACK_ACTION = { action: "ack", title: "Acknowledge" };
+/** Precedes the choice in the action of a button that answers a question. */
+const ANSWER_PREFIX = "answer:";
+/** The statuses of an answer to a question that has ended in another way. */
+const LATE_STATUSES = [409, 410];
 const ACK_TIMEOUT_MS = 15_000;
 /** Matches the paths of the web client: the root, or one channel name. */
 const CLIENT_PATH = /^\/[^/]*$/;
@@ -58,6 +62,15 @@ function linkButtons(actions) {
 }
 
 /**
+ * Returns a button for each choice of a question, or else one that acknowledges.
+ * @param {unknown} choices
+ */
+function responseButtons(choices) {
+  if (!Array.isArray(choices)) return [ACK_ACTION];
+  return choices.map(stringOrEmpty).map((title) => ({ action: ANSWER_PREFIX + title, title }));
+}
+
+/**
  * Returns the notification in a declarative push message, or an empty object if it is malformed.
  * @param {PushMessageData | null} data
  */
@@ -79,6 +92,7 @@ async function showPush(pushData) {
   const { title, body, navigate, tag, silent, timestamp, requireInteraction, renotify } = push;
   const ackUrl = webUrl(push.data?.ack_url);
   const canAck = ackUrl?.href.startsWith(`${worker.location.origin}/v1/ack/`);
+  const choices = push.data?.choices;
   const links = linkButtons(push.actions);
   const buttons = links.map((link) => ({ action: link.action, title: link.title }));
 
@@ -94,8 +108,13 @@ async function showPush(pushData) {
     requireInteraction: requireInteraction === true,
     // `showNotification` rejects `renotify` without a tag.
     renotify: renotify === true && stringOrEmpty(tag) !== "",
-    actions: canAck ? [ACK_ACTION, ...buttons] : buttons,
-    data: { url: webUrl(navigate)?.href, ackUrl: canAck ? ackUrl?.href : undefined, links },
+    actions: canAck ? [...responseButtons(choices), ...buttons] : buttons,
+    data: {
+      url: webUrl(navigate)?.href,
+      ackUrl: canAck ? ackUrl?.href : undefined,
+      links,
+      choices,
+    },
   };
   const heading = stringOrEmpty(title) || "Hubbub";
   await worker.registration
@@ -104,18 +123,20 @@ async function showPush(pushData) {
 }
 
 /**
- * Acknowledges a page. Unless that has simply acknowledged one alert, shows the notification again
- * with the outcome.
+ * Acknowledges a page, or gives the `answer` to its question. Unless that has simply acknowledged one
+ * alert, shows the notification again with the outcome.
  * @param {Notification} notification
+ * @param {string} [answer]
  */
-async function acknowledge({ title, tag, data }) {
-  const response = await fetch(data.ackUrl, {
+async function respond({ title, tag, data }, answer) {
+  const query = answer ? `?answer=${encodeURIComponent(answer)}` : "";
+  const response = await fetch(data.ackUrl + query, {
     method: "POST",
     headers: { Accept: "text/plain" },
     redirect: "manual",
     signal: AbortSignal.timeout(ACK_TIMEOUT_MS),
   }).catch(() => null);
-  if (response?.ok) {
+  if (response && (response.ok || LATE_STATUSES.includes(response.status))) {
     const body = await response.text();
     if (body === "Acknowledged.") return;
     await worker.registration.showNotification(title, { ...IMAGES, body, tag, silent: true, data });
@@ -125,10 +146,10 @@ async function acknowledge({ title, tag, data }) {
   /** @type {Options} */
   const options = {
     ...IMAGES,
-    body: `Not acknowledged: ${describeFailure(response)}.`,
+    body: `Not ${answer ? "answered" : "acknowledged"}: ${describeFailure(response)}.`,
     tag,
     requireInteraction: true,
-    actions: [ACK_ACTION],
+    actions: responseButtons(data.choices),
     data,
   };
   await worker.registration.showNotification(title, options);
@@ -207,7 +228,9 @@ worker.addEventListener("notificationclick", (event) => {
   const links = notification.data?.links ?? [];
   const link = links.find((it) => it.action === action);
   const url = link?.url ?? notification.data?.url ?? `${worker.location.origin}/`;
-  event.waitUntil(action === ACK_ACTION.action ? acknowledge(notification) : openUrl(url));
+  const answer = action.startsWith(ANSWER_PREFIX) ? action.slice(ANSWER_PREFIX.length) : undefined;
+  const isResponse = action === ACK_ACTION.action || answer;
+  event.waitUntil(isResponse ? respond(notification, answer) : openUrl(url));
 });
 
 worker.addEventListener("fetch", (event) => {

@@ -428,48 +428,21 @@ fn work_queue_example_retries_failed_job() {
     );
 }
 
-/// Runs the approval recipe for `version`, replies to its approval request with `reply`, and
-/// returns the script's exit code.
-///
-/// The recipe's `make` is replaced by a shell function that appends its arguments to `make.log` in
-/// the hub's directory.
-fn run_approval_recipe(hub: &Hub, version: &str, reply: &str) -> Option<i32> {
+#[test]
+fn approval_example_deploys_only_when_approved() {
+    let hub = Hub::start();
     let mut approver = hub.client(Encoding::Json);
     approver.call("subscribe deploys").ok();
+    let page = Page::read("docs/guides/scripts.md");
+    let [example] = page.code_samples("ask-before-you-go-on", "sh");
 
-    let page = Page::read("docs/guides/recipes.md");
-    let [recipe] = page.code_samples("require-approval-for-a-deployment", "sh");
-    let script = format!("make() {{ echo \"$*\" >>make.log; }}\n{recipe}");
-    let mut shell = isolated_command("sh");
-    shell.args(["-c", &script, "deploy.sh", version]);
-    let deployment = start(hub, shell);
-
-    // The last word of the approval request is the name of the reply channel.
-    let request = approver.message();
-    let channel = request
-        .get("data")
-        .as_str()
-        .unwrap()
-        .rsplit(' ')
-        .next()
-        .unwrap();
-    approver.call(&format!("publish {channel} {reply}")).ok();
-    deployment.finish().code
-}
-
-#[test]
-fn approval_recipe_deploys_only_when_approved() {
-    let hub = Hub::start();
-    assert_eq!(run_approval_recipe(&hub, "4.1", "yes"), Some(0));
-    // The first approval is still in the history, and must not apply to later runs.
-    assert_eq!(run_approval_recipe(&hub, "4.2", "NO, stop!"), Some(1));
-    assert_eq!(
-        run_approval_recipe(&hub, "4.3", "yes, but not today"),
-        Some(1)
-    );
-
-    assert_eq!(
-        fs::read_to_string(hub.dir().join("make.log")).unwrap(),
-        "deploy VERSION=4.1\n"
-    );
+    // An earlier approval must not apply to a later run.
+    for (id, choice, output) in [(1, "yes", "yes\nmade deploy\n"), (2, "no", "no\n")] {
+        let mut shell = isolated_command("sh");
+        shell.args(["-c", &format!("make() {{ echo made $*; }}\n{example}")]);
+        let deployment = start(&hub, shell);
+        while approver.message().get("headers")["alert"] != "open" {}
+        approver.call(&format!("answer {id} {choice}")).ok();
+        assert_eq!(deployment.finish().stdout, output);
+    }
 }

@@ -80,6 +80,15 @@ test("action shows any other outcome than one acknowledgment", async () => {
   assert.equal(worker.shown[1].body, "Acknowledged 3 of 5 alerts.");
 });
 
+test("button of a question gives its answer, and shows that it was too late", async () => {
+  const worker = start({ respond: async () => new Response("Too late.", { status: 409 }) });
+  await worker.push({ ...ALERT, data: { ...ALERT.data, choices: ["now", "R&D"] } });
+  assert.equal(worker.shown[0].actions.map((action) => action.title).join(), "now,R&D");
+  await worker.click(worker.shown[0].actions[1].action);
+  assert.deepEqual(worker.effects, [`POST ${HUB}/v1/ack/t?answer=R%26D`]);
+  assert.deepEqual([worker.shown[1].body, worker.shown[1].actions], ["Too late.", undefined]);
+});
+
 test("expired session at a login proxy asks for a login", async () => {
   for (const response of [{ type: "opaqueredirect", status: 0 }, { status: 401 }]) {
     const worker = start({ respond: async () => response });

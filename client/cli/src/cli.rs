@@ -2,8 +2,8 @@
 
 use crate::commands::admin::{access, accounts, drain, mqtt, security};
 use crate::commands::alerting::{
-    alerts, calendar, contacts, monitors, oncall, open, policies, providers, rotations, routes,
-    silences,
+    alerts, ask, calendar, contacts, monitors, oncall, open, policies, providers, rotations,
+    routes, silences,
 };
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
@@ -95,6 +95,10 @@ pub(crate) enum CliCommand {
     Ack(alerts::AckArgs),
     /// List, show, acknowledge or resolve alerts
     Alerts(alerts::AlertsArgs),
+    /// Ask whoever is on call, wait for the answer, and print it
+    Ask(Box<ask::AskArgs>),
+    /// Answer a question
+    Answer(ask::AnswerArgs),
     /// Show who is on call, whom an alert would page and how, and what is wrong with that
     Oncall(oncall::OncallArgs),
     /// Manage the contact methods by which you are paged
@@ -374,6 +378,7 @@ const COMBINED_ROWS: &[(&str, &str)] = &[
         "alert, ack, alerts",
         "Open, acknowledge, list or resolve alerts",
     ),
+    ("ask, answer", "Ask a person and wait, or answer a question"),
     (
         "oncall, contact",
         "Show who is on call, or say how you are reached",
@@ -536,6 +541,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         CliCommand::Alert(args) => open::run(globals, *args).await,
         CliCommand::Ack(args) => alerts::run(globals, args.into()).await,
         CliCommand::Alerts(args) => alerts::run(globals, args).await,
+        CliCommand::Ask(args) => ask::ask(globals, *args).await,
+        CliCommand::Answer(args) => ask::answer(globals, args).await,
         CliCommand::Oncall(args) => oncall::run(globals, args).await,
         CliCommand::Contact(args) => contacts::run(globals, *args).await,
         CliCommand::Contacts => contacts::list(globals, None).await,

@@ -25,6 +25,8 @@ pub enum Exit {
     Timeout = 4,
     /// `config diff` has found a difference.
     Differs = 5,
+    /// The answer to `ask` is no.
+    Declined = 6,
 }
 
 /// The exit code section of `--help`.
@@ -36,7 +38,8 @@ Exit codes:
   2  invalid usage or input, or unusable local file
   3  connection failed or lost
   4  timeout
-  5  config diff found a difference";
+  5  config diff found a difference
+  6  the answer to ask is no";
 
 /// An early termination of a command, with its exit code and error message.
 #[derive(Debug)]

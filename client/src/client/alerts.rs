@@ -270,7 +270,7 @@ impl Client {
     }
 
     /// Sends an idempotent command, retrying transient failures until the command timeout.
-    async fn call_with_retries<T: DeserializeOwned>(
+    pub(super) async fn call_with_retries<T: DeserializeOwned>(
         &self,
         op: &str,
         args: impl Serialize,
@@ -298,7 +298,7 @@ impl Client {
     }
 
     /// Returns `true` if a command that failed with `error` may succeed later.
-    fn is_transient(&self, error: &Error) -> bool {
+    pub(super) fn is_transient(&self, error: &Error) -> bool {
         match error {
             Error::Rejected(error) => matches!(
                 error.code,

@@ -6,6 +6,7 @@ mod conversations;
 pub(crate) mod jobs;
 pub(crate) mod progress;
 pub(crate) mod publish;
+pub(crate) mod questions;
 pub(crate) mod search;
 pub(crate) mod service;
 pub(crate) mod since;
@@ -304,6 +305,8 @@ impl Client {
         let mut timeout = self.command_timeout();
         if known_op.is_some_and(|op| waits_for_target(op, &args)) {
             timeout = timeout.max(TARGET_TIMEOUT);
+        } else if known_op == Some(Op::Await) {
+            timeout += hubbub_shared::protocol::limits::AWAIT_TIME;
         }
         let reply = self.exchange(op, line, CommandKind::Other, timeout).await?;
         if known_op == Some(Op::Name) {

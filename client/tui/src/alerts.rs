@@ -29,9 +29,15 @@ pub(crate) fn notifies(headers: &Headers<'_>) -> Option<bool> {
     }
 }
 
-/// Returns the lines that announce a page and say how to acknowledge it. They are not escaped.
+/// Returns the lines that announce a page and say how to respond. They are not escaped.
 pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
     let channel = display_name(&page.channel);
+    if !page.choices.is_empty() {
+        let command = |choice| format!("/answer {} {choice}", page.alert_id);
+        let commands = Vec::from_iter(page.choices.iter().map(command)).join(" or ");
+        let question = format!("QUESTION in {channel}: {}", plain_text(&page.summary));
+        return [question, format!("answer with {commands}")];
+    }
     let mut summary = format!("PAGE in {channel}: {}", plain_text(&page.summary));
     if page.more > 0 {
         summary += &format!(" (and {}; see /alerts)", pluralize(page.more, "more alert"));

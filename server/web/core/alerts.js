@@ -6,7 +6,7 @@
 /** @import { AlertState, MessageHeaders } from "../lib/sanitize.js" */
 /** @import { DeepReadonly } from "../lib/types.js" */
 /** @import { Message } from "./conversations.js" */
-/** @import { AlertInfo } from "./protocol.js" */
+/** @import { AlertInfo, QuestionInfo } from "./protocol.js" */
 
 import { sanitize } from "../lib/sanitize.js";
 import { isDirectChannel } from "./names.js";
@@ -29,6 +29,7 @@ import { isDirectChannel } from "./names.js";
  * @property {string | undefined} handledBy Who has acknowledged or resolved the alert.
  * @property {unknown} comment What the sender of an acknowledgment or a resolution has added.
  * @property {number | undefined} priority
+ * @property {DeepReadonly<QuestionInfo> | undefined} question
  * @property {number} count How often the problem has been reported.
  */
 
@@ -99,6 +100,7 @@ export function alertCard(alerts, message) {
     handledBy: state === "resolved" ? now?.resolved_by : state && now?.acked_by,
     comment: undefined,
     priority: now?.priority,
+    question: now?.question,
     count: Math.max(now?.count ?? 0, headers.alert?.count ?? 0),
   };
 

@@ -54,7 +54,16 @@ export const acceptsScripts = (key) => /^[^$]/.test(key) && kindOf(key) === "cha
  * Returns the name under which people know a channel.
  * @param {string} channel
  */
-export const channelTitle = (channel) => (channel === HEALTH_CHANNEL ? "Hub health" : channel);
+export function channelTitle(channel) {
+  if (isQuestionsChannel(channel)) return "Questions for you";
+  return channel === HEALTH_CHANNEL ? "Hub health" : channel;
+}
+
+/**
+ * Whether a channel has the questions to one person, which appear only as alerts.
+ * @param {string} channel
+ */
+export const isQuestionsChannel = (channel) => channel.startsWith("$ask.");
 
 /**
  * Whether a sender or an actor is a part of the hub. No client or account can have such a name.

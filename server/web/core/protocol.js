@@ -55,6 +55,7 @@
  * @property {PagingStatus} [paging]
  * @property {string} [policy]
  * @property {number} priority
+ * @property {QuestionInfo} [question]
  * @property {string} [resolved_at]
  * @property {string} [resolved_by]
  * @property {string} [silenced_by]
@@ -623,6 +624,7 @@
  * @typedef {object} PageEvent
  * @property {number} alert_id
  * @property {string} channel
+ * @property {Array<string>} [choices]
  * @property {string} key
  * @property {number} more
  * @property {Array<number>} [more_ids]
@@ -771,6 +773,13 @@
 /**
  * @typedef {object} QrReply
  * @property {Array<string>} rows
+ */
+
+/**
+ * @typedef {object} QuestionInfo
+ * @property {string} [answer]
+ * @property {Array<string>} choices
+ * @property {string} expires_at
  */
 
 /**
@@ -1636,6 +1645,29 @@
  */
 
 /**
+ * @typedef {object} AskArgs
+ * @property {unknown} [channel]
+ * @property {unknown} [text]
+ * @property {unknown} [once]
+ * @property {unknown} [choices]
+ * @property {unknown} [wait]
+ * @property {unknown} [headers]
+ */
+
+/**
+ * @typedef {object} AwaitArgs
+ * @property {unknown} [channel]
+ * @property {unknown} [key]
+ * @property {unknown} [withdraw]
+ */
+
+/**
+ * @typedef {object} AnswerArgs
+ * @property {string | number} [alert_id]
+ * @property {string} [choice]
+ */
+
+/**
  * @typedef {object} ReportArgs
  * @property {string | number} [policy]
  * @property {string | number | boolean | readonly string[]} [month]
@@ -1938,6 +1970,9 @@
  * @property {{ args: PushKeyArgs, result: PushKeyReply }} pushkey
  * @property {{ args: AlertArgs, result: AlertReply }} alert
  * @property {{ args: AlertsArgs, result: AlertsReply }} alerts
+ * @property {{ args: AskArgs, result: AlertReply }} ask
+ * @property {{ args: AwaitArgs, result: AlertReply }} await
+ * @property {{ args: AnswerArgs, result: AlertReply }} answer
  * @property {{ args: ReportArgs, result: ReportReply }} report
  * @property {{ args: SilenceArgs, result: SilencesReply & Done }} silence
  * @property {{ args: SilencesArgs, result: SilencesReply }} silences

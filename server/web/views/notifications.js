@@ -206,7 +206,7 @@ export function installNotifications({ state, actions, on }) {
     };
   };
 
-  on("paged", ({ alert_id, channel, summary }) => {
+  on("paged", ({ alert_id, channel, summary, choices }) => {
     const tag = `alert-${alert_id}`;
     if (!claimRing(tag) || receivesPushes(state)) return;
     const options = { body: singleLine(summary), tag, requireInteraction: true, renotify: true };
@@ -214,7 +214,8 @@ export function installNotifications({ state, actions, on }) {
     ringInOneTab(tag, () => {
       try {
         if (Notification.permission !== "granted") return beep();
-        show(`You are paged for ${channelTitle(channel)}`, options, { key: "", id: tag }, open);
+        const title = choices ? "You are asked" : `You are paged for ${channelTitle(channel)}`;
+        show(title, options, { key: "", id: tag }, open);
         return true;
       } catch {
         // Mobile browsers have no notifications outside a service worker.

@@ -46,6 +46,10 @@ pub const CHANGE: &str = "alert-change";
 /// The header that the hub sets to `true` in every message about an alert of a device's monitor.
 /// See [`is_monitor_alert`].
 pub const MONITOR: &str = "alert-monitor";
+/// The header in which the hub lists the choices of a question, separated by commas.
+pub const CHOICES: &str = "alert-choices";
+/// The header in which the hub gives the answer to a question.
+pub const ANSWER: &str = "alert-answer";
 
 /// The header that marks a message as a heartbeat ping: `success`, `start`, `fail` or `log`. Routes
 /// do not send pings.

@@ -22,8 +22,10 @@ pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;
 pub const MQTT_ATTEMPTS: &str = "mqtt-attempts";
 
 /// The headers that only the hub may set, because it or its clients rely on them.
-pub const RESERVED: [&str; 10] = [
+pub const RESERVED: [&str; 12] = [
+    alert::ANSWER,
     alert::CHANGE,
+    alert::CHOICES,
     alert::COMBINED,
     alert::COUNT,
     alert::DUPLICATE,

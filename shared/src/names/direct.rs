@@ -3,7 +3,7 @@
 //! The direct messages between two accounts are stored in the channel `$dm.KEY.KEY`, and changes to
 //! an account's conversations are announced on `$account.KEY`. A *key* is an account's case-folded
 //! name, a tilde and the account's serial number in hexadecimal. The serial number keeps a later
-//! account of the same name out of these channels.
+//! account of the same name out of these channels. The questions to an account are in `$ask.KEY`.
 //!
 //! A person's *private topic* for the ntfy app is stored in `$ntfy.ID`, after the id of its contact
 //! method. The name that the app knows is a secret, and is never the name of a channel.
@@ -17,6 +17,9 @@ pub const DIRECT_PREFIX: &str = "$dm.";
 
 /// The start of the name of every channel that announces changes to an account's conversations.
 pub const ACCOUNT_PREFIX: &str = "$account.";
+
+/// The start of the name of every channel that has the questions to one account.
+pub const QUESTIONS_PREFIX: &str = "$ask.";
 
 /// The start of the name of every channel that stores a private topic.
 pub const TOPIC_CHANNEL_PREFIX: &str = "$ntfy.";
@@ -69,11 +72,18 @@ pub fn is_direct_channel(channel: &str) -> bool {
     channel.starts_with(DIRECT_PREFIX)
 }
 
+/// Returns `true` if `channel` has the questions to one account.
+#[inline]
+pub fn is_questions_channel(channel: &str) -> bool {
+    channel.starts_with(QUESTIONS_PREFIX)
+}
+
 /// Returns `true` if `channel` belongs to one or two accounts, which alone may read it. No route or
 /// consumer group may take messages from such a channel.
 #[inline]
 pub fn is_personal_channel(channel: &str) -> bool {
     is_direct_channel(channel)
+        || is_questions_channel(channel)
         || channel.starts_with(ACCOUNT_PREFIX)
         || channel.starts_with(TOPIC_CHANNEL_PREFIX)
 }

@@ -417,6 +417,19 @@ commands! {
          opt("search", Flag), opt("mine", Flag), opt("paged", Flag), opt("limit", Flag),
          opt("after", Flag)]
         AnyPermission + Scripts -> Alerts, ReadOnly;
+    Ask "ask" [] ""
+        "ask whoever is on call for a channel, or the person @NAME; the same once asks only once"
+        [req("channel", JsonOnly), req("text", JsonOnly), req("once", JsonOnly), opt("choices", JsonOnly),
+         opt("wait", JsonOnly), opt("headers", JsonOnly)]
+        AnyPermission + Scripts + SharedDatabase + RateLimited JsonOnly -> Alert, ConnectionScoped;
+    Await "await" [] ""
+        "wait up to 10 seconds for the answer to your question, or withdraw it; a question that \
+         nobody awaits is withdrawn"
+        [req("channel", JsonOnly), req("key", JsonOnly), opt("withdraw", JsonOnly)]
+        AnyPermission + Scripts + SharedDatabase + RateLimited JsonOnly -> Alert, ConnectionScoped;
+    Answer "answer" [] "ID CHOICE…" "answer the question with this id"
+        [req("alert_id", Word), req("choice", RestOfLine)]
+        AnyPermission + SharedDatabase + RateLimited -> Alert;
     Report "report" [] "[POLICY] [month=MONTH] [from=DATE] [to=DATE] [tz=ZONE]"
         "count the alerts and pages of a month such as 2027-01, or from one day to another, by \
          escalation policy; the default is the last 30 days"

@@ -142,6 +142,9 @@ pub struct PageEvent {
     pub summary: String,
     /// The priority, from 1 to 5.
     pub priority: u8,
+    /// The possible answers, if the alert is a question.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<String>,
     /// The number of other alerts that have paged the account at about the same time.
     pub more: u64,
     /// The ids of those other alerts.

@@ -3,6 +3,7 @@
 use super::error::FaultySetting;
 use super::feedback::Feedback;
 use super::oncall::Obstacle;
+use super::question::{QuestionInfo, QuestionOutcome};
 use super::spec::{MonitorSpec, RouteSpec, SilenceSpec};
 use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
@@ -232,6 +233,9 @@ pub struct AlertInfo {
     /// message, as far as it has them. Absent if the caller may not read the channel.
     #[serde(default, skip_serializing_if = "Headers::is_none")]
     pub headers: Headers<'static>,
+    /// The choices and the answer, if the alert is a question.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub question: Option<QuestionInfo>,
     /// The priority, from 1 to 5.
     pub priority: u8,
     /// The number of messages that have opened this occurrence, including duplicates.
@@ -324,6 +328,19 @@ pub struct AlertInfo {
     /// alert.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<SkipInfo>,
+}
+
+impl AlertInfo {
+    /// Returns how a question has ended, as a script gets it.
+    pub fn outcome(&self) -> QuestionOutcome {
+        let question = self.question.as_ref();
+        let answer = question.and_then(|question| question.answer.clone());
+        QuestionOutcome {
+            id: self.id,
+            by: self.resolved_by.clone().filter(|_| answer.is_some()),
+            answer,
+        }
+    }
 }
 
 fn always() -> bool {

@@ -16,7 +16,7 @@ const TOPICS: [(&str, &[Op]); 8] = [
         Schedule, Schedules, Cancel]),
     ("chat", &[Edit, Redact, Conversations, Conversation, MarkRead, People, Profile, Private, Members]),
     ("jobs", &[Request, Serve, Unserve, Respond, Services, Reverse, Ack, Nack, Working, Release, Groups, Group]),
-    ("alerting", &[Alert, Alerts, Report, Silence, Silences, Monitor, Monitors, Route, Routes]),
+    ("alerting", &[Alert, Alerts, Ask, Await, Answer, Report, Silence, Silences, Monitor, Monitors, Route, Routes]),
     ("paging", &[Oncall, Contact, Contacts, Rotation, Rotations, Policy, Policies, Calendar, Provider, Providers,
         PushKey]),
     ("accounts", &[Login, Password, Totp, Token, Access, Account, Allow, Deny, Invite, Invites, Signup, Qr, Rekey]),

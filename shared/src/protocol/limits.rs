@@ -350,6 +350,16 @@ pub const MAX_MEMBER_SILENCE: Duration = Duration::from_secs(86_400);
 pub const MAX_MEMBER_SILENCE_TOTAL: Duration = Duration::from_secs(3 * 86_400);
 /// Silences that are less than this apart count as one toward [`MAX_MEMBER_SILENCE`].
 pub const MIN_SILENCE_GAP: Duration = Duration::from_secs(3_600);
+/// The size of a question's text. It is never shortened for storage.
+pub const MAX_QUESTION_BYTES: usize = 4 << 10;
+/// The size of one choice of a question.
+pub const MAX_CHOICE_BYTES: usize = 40;
+/// How long a question waits for its answer, unless its asker says otherwise.
+pub const DEFAULT_QUESTION_TIME: Duration = Duration::from_secs(3_600);
+/// How long one `await` waits for an answer.
+pub const AWAIT_TIME: Duration = Duration::from_secs(10);
+/// How soon a question is withdrawn after the start of its last `await`, while the hub is up.
+pub const QUESTION_LEASE: Duration = Duration::from_secs(30);
 /// The longest silence, escalation delay, heartbeat interval or grace period.
 pub const MAX_ALERT_TIME: Duration = Duration::from_secs(366 * 86_400);
 /// The maximum number of monitors in a hub. Further monitors are rejected with

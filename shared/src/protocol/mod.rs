@@ -12,6 +12,7 @@ pub mod help;
 pub mod limits;
 pub mod oncall;
 pub mod people;
+pub mod question;
 pub mod reply;
 pub mod report;
 pub mod security;

@@ -14,6 +14,7 @@ mod legacy;
 mod oncall;
 mod publish;
 mod queries;
+mod questions;
 mod reconnect;
 mod resume;
 mod scenarios;
@@ -24,5 +25,6 @@ mod subscribe;
 mod usage;
 
 use hubbub_tests::exit::{
-    EXIT_DIFFERS, EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_TIMEOUT, EXIT_USAGE,
+    EXIT_DECLINED, EXIT_DIFFERS, EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_SIGINT, EXIT_TIMEOUT,
+    EXIT_USAGE,
 };

@@ -171,6 +171,19 @@ fn second_factor_is_turned_on_used_and_removed() {
 
 #[test]
 #[ignore = "system test"]
+fn web_client_and_links_answer_questions() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = script_in("chromium", &web_script("questions.py"));
+    let axe = program(AXE);
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(axe.get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 4);
+}
+
+#[test]
+#[ignore = "system test"]
 fn web_client_manages_alerts_monitors_routes_and_devices() {
     wait::allow_long_operations();
     let hub = Hub::start();

@@ -105,3 +105,41 @@ fn import_recipe_preserves_every_notification_field() {
     assert_eq!(before.len(), 2);
     assert_eq!(after, before);
 }
+
+#[test]
+#[ignore = "system test"]
+fn button_that_ntfy_receives_lets_a_script_go_on() {
+    let addr = port::reserve();
+    let base_url = format!("--base-url=http://{addr}");
+    let hub = hub::builder().listen(addr).args([base_url]).start();
+    let mut operator = hub.operator();
+    operator.call("account add ann role=admin").ok();
+    operator.call("account add ci can=write=deploys").ok();
+    let [ann_token, ci_token] = ["ann", "ci"].map(|name| {
+        let reply = operator.call(&format!("token create {name}"));
+        reply.json()["token"].as_str().unwrap().to_owned()
+    });
+    operator.call(&format!("login {ann_token}")).ok();
+    let added = operator.call("contact add ntfy");
+    let mut app = program("ntfy/bin/ntfy");
+    app.args(["subscribe", "--config", "/dev/null", "--since", "all"]);
+    app.arg(added.json()["topic_url"].as_str().unwrap());
+    let mut app = Program::start(app);
+
+    let script = Program::hubbub(
+        &hub,
+        ["--token", &ci_token, "ask", "deploys", "Deploy 4.2?"],
+    );
+    let question = std::iter::from_fn(|| app.line()).find(|line| line.contains("Deploy 4.2?"));
+    let question: Value = question.unwrap().parse().unwrap();
+    let button = &question["actions"][0];
+    assert_eq!(
+        [&button["label"], &question["actions"][1]["label"]],
+        ["yes", "no"]
+    );
+    let mut tap = program("curl");
+    tap.args(["--fail", "--silent", "--request"]);
+    tap.args(["method", "url"].map(|field| button[field].as_str().unwrap()));
+    Program::start(tap).finish().ok();
+    assert_eq!(script.finish().ok(), "yes\n");
+}

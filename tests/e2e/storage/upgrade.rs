@@ -192,7 +192,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 113"),
         None => ("PRAGMA user_version", "PRAGMA user_version = 113"),
     };
-    assert_eq!(storage.sql(select), ["116"], "undo the new migration below");
+    assert_eq!(storage.sql(select), ["117"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();
@@ -207,6 +207,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("publish orders before").ok();
 
     for undo in [
+        "ALTER TABLE alert DROP COLUMN question",
         "DROP TABLE monitor_will",
         "DROP TABLE quota_use",
         "ALTER TABLE conversation DROP COLUMN unmuted",

@@ -6,7 +6,7 @@ use crate::terminal::support::{
 };
 use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::terminal::Builder;
-use hubbub_tests::{Client, Encoding, Hub, Terminal, wait};
+use hubbub_tests::{Client, Encoding, Hub, Program, Terminal, wait};
 use serde_json::{Value, json};
 
 /// Creates an account, of which the first must be an admin. Returns a connection of that account,
@@ -232,6 +232,27 @@ fn direct_messages_have_history_files_and_amendments() {
     for (text, count) in [("$dm", 0), ("look", 2), ("thanks", 2)] {
         let screen = plain.screen();
         assert_eq!(screen.matches(text).count(), count, "{text}:\n{screen}");
+    }
+}
+
+#[test]
+fn question_is_answered_in_both_interfaces() {
+    let hub = Hub::start();
+    let (_, asker) = add_account(&hub, "ann", "admin");
+    let (mut bob, token) = add_account(&hub, "bob", "member");
+    for (id, args) in [(1, &[][..]), (2, &["--plain"])] {
+        let terminal = terminal_of(&hub, &token).args(args).start();
+        // Only a client that follows its account is asked.
+        wait::until("the terminal to connect", || {
+            let clients = bob.call("clients").json()["clients"].to_string();
+            clients.contains("$account.").then_some(())
+        });
+        let script = Program::hubbub(&hub, ["--token", &asker, "ask", "@bob", "Lunch?"]);
+        terminal.wait_for_text("Lunch?");
+        terminal.wait_for_text(&format!("answer with /answer {id} yes or /answer {id} no"));
+        terminal.type_line(&format!("/answer {id} yes"));
+        terminal.wait_for_text(&format!("question {id} was answered yes by bob"));
+        assert_eq!(script.finish().ok(), "yes\n");
     }
 }
 

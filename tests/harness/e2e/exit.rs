@@ -11,6 +11,8 @@ pub const EXIT_NO_CONNECTION: i32 = 3;
 pub const EXIT_TIMEOUT: i32 = 4;
 /// `config diff` has found a difference.
 pub const EXIT_DIFFERS: i32 = 5;
+/// The answer to `ask` is no.
+pub const EXIT_DECLINED: i32 = 6;
 /// 128 plus the number of SIGINT.
 pub const EXIT_SIGINT: i32 = 130;
 /// 128 plus the number of SIGTERM.

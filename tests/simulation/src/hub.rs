@@ -42,7 +42,8 @@ pub struct Builder<'a> {
 pub struct Hub {
     instance: Instance,
     port: Arc<Port>,
-    token: String,
+    /// The operator token.
+    pub token: String,
     reader: Rc<RefCell<Box<dyn Reader>>>,
     guard: CrashGuard,
 }

@@ -21,7 +21,7 @@ pub mod throttle;
 mod visibility;
 
 pub use cache::{AclCache, TokenUsage};
-pub use personal::{account_key, changes_channel};
+pub use personal::{account_key, changes_channel, questions_channel};
 pub use read_filter::{AUTHORIZATION_COST, ReadFilter};
 pub use reserved_names::{resembles_label, resembles_official, skeleton};
 pub use secrets::{
@@ -508,7 +508,7 @@ impl AccessControl {
                 );
                 Err(ProtocolError::denied(DenialReason::AccessDenied, message))
             }
-            Some("dm" | "account") => self.authorize_personal_channel(login, pattern),
+            Some("dm" | "account" | "ask") => self.authorize_personal_channel(login, pattern),
             Some("inbox") if !self.has_any_permission(login, None) => {
                 self.require_any_permission(login)
             }

@@ -3,7 +3,7 @@
 
 use super::AccessControl;
 use hubbub_broker::{AccountId, Login};
-use hubbub_shared::names::direct::{self, ACCOUNT_PREFIX, participants};
+use hubbub_shared::names::direct::{self, ACCOUNT_PREFIX, QUESTIONS_PREFIX, participants};
 use hubbub_shared::protocol::error::{DenialReason, ProtocolError};
 
 /// Returns the segment that identifies an account in channel names.
@@ -14,6 +14,11 @@ pub fn account_key(account: &AccountId) -> String {
 /// Returns the channel on which changes to an account's conversations are announced.
 pub fn changes_channel(account: &AccountId) -> String {
     format!("{ACCOUNT_PREFIX}{}", account_key(account))
+}
+
+/// Returns the channel of the questions to an account.
+pub fn questions_channel(account: &AccountId) -> String {
+    format!("{QUESTIONS_PREFIX}{}", account_key(account))
 }
 
 impl AccessControl {
@@ -34,6 +39,7 @@ impl AccessControl {
             let key = account_key(account);
             participants(pattern).is_some_and(|keys| keys.contains(&key.as_str()))
                 || pattern.strip_prefix(ACCOUNT_PREFIX) == Some(&key)
+                || pattern.strip_prefix(QUESTIONS_PREFIX) == Some(&key)
         });
         if is_own {
             return Ok(());

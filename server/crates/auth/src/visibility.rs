@@ -149,7 +149,8 @@ impl Visibility {
     }
 }
 
-/// Returns the names of those who have changed an alert or were notified of it.
+/// Returns the names of those who have changed an alert or were notified of it. Whoever has
+/// acknowledged or resolved it is not among them, because that is a response to its sender.
 fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
     let recipients = alert.deliveries.iter_mut().flat_map(|row| &mut row.person);
     recipients
@@ -157,8 +158,6 @@ fn people_of(alert: &mut AlertInfo) -> impl Iterator<Item = &mut String> {
         .chain(alert.events.iter_mut().map(|row| &mut row.by))
         .chain([&mut alert.opened_by])
         .chain(&mut alert.escalated_by)
-        .chain(&mut alert.acked_by)
-        .chain(&mut alert.resolved_by)
 }
 
 /// Returns the statistics that do not depend on messages or requests.

@@ -31,7 +31,9 @@ pub use content::{Content, Link, displayed_headers};
 pub use http::{HttpOverride, http_agent, retry_after};
 pub use keys::{LinkKey, VapidKey, new_signing_secret};
 pub use markdown::plain_text;
-pub use notification::{AlertDetails, Emergency, OutboundKind, OutboundMessage, first_line};
+pub use notification::{
+    AlertDetails, Emergency, OutboundKind, OutboundMessage, answer_link, first_line,
+};
 pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};
 pub use proxy::OutboundProxy;

@@ -12,6 +12,7 @@ use hubbub_shared::message::notification::{
 use hubbub_shared::message::{BASE64, Headers, ItemBuf};
 use hubbub_shared::names::{HUB_DISPLAY_NAME, HUB_SENDER, display_name};
 use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_shared::protocol::question::QuestionInfo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::borrow::Cow;
 use url::Url;
@@ -99,6 +100,8 @@ pub struct AlertDetails {
     pub by: Option<String>,
     /// Whether the page is sent early, because the previous step reaches nobody.
     pub is_early: bool,
+    /// Set if the alert is a question.
+    pub question: Option<QuestionInfo>,
     /// The credential in the link `/v1/ack/TOKEN`, which acknowledges the alert without a login.
     /// Only [private](crate::Target::is_private) targets may reveal it.
     pub ack_token: Option<String>,
@@ -278,7 +281,8 @@ impl OutboundMessage {
                 footer += &format!("\nAlso: {}", truncate(line, MAX_BUNDLED_BYTES));
             }
             if alert.reason == DeliveryReason::Resolved && !text.is_empty() {
-                text.insert_str(0, "The alert was: ");
+                let noun = alert.question.as_ref().map_or("alert", |_| "question");
+                text.insert_str(0, &format!("The {noun} was: "));
             }
         } else if self.more > 0 {
             footer += &format!("\nand {}", pluralize(self.more, "more message"));
@@ -347,6 +351,20 @@ impl OutboundMessage {
         Some(format!("{hub_url}/v1/ack/{}", alert.ack_token.as_ref()?))
     }
 
+    /// Returns what the [link](Self::ack_link) of a page is for.
+    pub(crate) fn ack_label(&self) -> &'static str {
+        match self.choices() {
+            [] => "Acknowledge",
+            _ => "Answer",
+        }
+    }
+
+    /// Returns the choices of the question that the notification is about, if it is.
+    pub(crate) fn choices(&self) -> &[String] {
+        let question = self.alert().and_then(|alert| alert.question.as_ref());
+        question.map_or(&[], |question| &question.choices)
+    }
+
     /// Returns a copy whose text has at most `max_bytes`, and whose headers have half as many.
     pub(crate) fn shortened(&self, max_bytes: usize) -> OutboundMessage {
         let mut headers = Headers::default();
@@ -406,17 +424,23 @@ impl OutboundKind {
 
 impl AlertDetails {
     fn prefix(&self) -> String {
+        // If the hub has resolved the alert itself, there is no person to name.
+        let by = self.by.as_deref().filter(|by| *by != HUB_SENDER);
+        let by = by.map(display_name);
         let state = match self.reason {
+            reason if reason.is_page() && self.question.is_some() => "Question",
+            DeliveryReason::Resolved if let Some(question) = &self.question => {
+                return question.describe_end(by);
+            }
             DeliveryReason::Opened => "Alert",
             DeliveryReason::Escalated => "Escalated",
             DeliveryReason::Repeated => "Still open",
             DeliveryReason::Acked => "Acknowledged",
             DeliveryReason::Resolved => "Resolved",
         };
-        match self.by.as_deref() {
-            // If the hub has resolved the alert itself, there is no person to name.
-            None | Some(HUB_SENDER) => state.to_owned(),
-            Some(by) => format!("{state} by {}", display_name(by)),
+        match by {
+            None => state.to_owned(),
+            Some(by) => format!("{state} by {by}"),
         }
     }
 }
@@ -505,6 +529,14 @@ pub fn first_line(text: &str) -> String {
     } else {
         line
     }
+}
+
+/// Returns the URL to which a `POST` gives `choice` as the answer, given the link of a page.
+pub fn answer_link(ack_link: &str, choice: &str) -> String {
+    format!(
+        "{ack_link}?answer={}",
+        utf8_percent_encode(choice, URL_COMPONENT)
+    )
 }
 
 /// Returns the web client's URL for a channel, or for `@NAME`.

@@ -231,7 +231,7 @@ impl SendAttempt<'_> {
         let notification = self.notification;
         let hub_url = self.sender.hub_url();
         let hub_link = match notification.ack_link(hub_url) {
-            Some(link) if self.is_private => format!("Acknowledge: {link}"),
+            Some(link) if self.is_private => format!("{}: {link}", notification.ack_label()),
             _ => notification.link(hub_url),
         };
         let links = notification.link_lines(max_bytes / 2, syntax.link);

@@ -39,6 +39,8 @@ pub enum Hint {
     Poll,
     /// Clients have come, gone, or changed their names or subscriptions.
     Clients,
+    /// A question has been answered or withdrawn.
+    Questions,
 }
 
 /// Sends [`Hint::Poll`] to this server within [`POLL_INTERVAL`] of any commit by any process, and

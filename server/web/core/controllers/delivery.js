@@ -92,11 +92,12 @@ const emptyListing = () => ({ items: [], isLoaded: false, isTruncated: false });
  * @param {AlertInfo} alert
  * @returns {Page}
  */
-const pageOf = ({ id, channel, title, text, priority }) => ({
+const pageOf = ({ id, channel, title, text, priority, question }) => ({
   alert_id: id,
   channel,
-  summary: title || text,
+  summary: question && title ? `${title}: ${text}` : title || text,
   priority,
+  choices: question?.choices,
 });
 
 /**
@@ -445,6 +446,19 @@ export class DeliveryController {
     this.#refreshSoon();
     this.#store.emit("change");
     return reply;
+  }
+
+  /**
+   * Answers a question, and records its new state.
+   * @param {number} id
+   * @param {string} choice
+   */
+  async answer(id, choice) {
+    const { delivery } = this.#store.state;
+    const { alert } = await this.#execute("answer", { alert_id: String(id), choice });
+    rememberAlert(delivery.alerts, alert);
+    delivery.pages = delivery.pages.filter((page) => page.alert_id !== id);
+    this.#store.emit("change");
   }
 
   /**

@@ -22,7 +22,7 @@ import { renderActionButtons } from "../messages/action-buttons.js";
 import { renderAttachment, renderIcon } from "../messages/attachment.js";
 import { renderClickLink, renderTags, renderText } from "../messages/message.js";
 import { Query, Task } from "../requests.js";
-import { badgeOf, emojiOf, headingOf, renderPriority } from "./alerts.js";
+import { answerActions, badgeOf, emojiOf, headingOf, renderPriority } from "./alerts.js";
 import { describePaging, PRIORITY_OPTIONS, timelineOf } from "./descriptions.js";
 import { channelLink, renderBadge, renderFacts, renderSection, timedFact } from "./parts.js";
 import { RecordList } from "./record-list.js";
@@ -64,6 +64,8 @@ function actionsFor(alert, delivery) {
   const respond = (action, duration) => () => delivery.respond(action, [alert], { duration });
   const resolve = { label: "Resolve", run: respond("resolve") };
   const escalate = { label: "Escalate now", run: () => delivery.escalate(alert) };
+  const choices = answerActions(alert, delivery);
+  if (choices) return alert.can_escalate ? [...choices, escalate] : choices;
   const others = alert.can_escalate ? [escalate, resolve] : [resolve];
   if (alert.state !== "open") return alert.state === "acked" ? others : [];
 
@@ -83,16 +85,18 @@ function actionsFor(alert, delivery) {
  * @param {Alert} alert
  */
 function factsOf(state, alert) {
-  const { count, acked_by = "", acked_until, resolved_by = "", resolved_at } = alert;
+  const { count, acked_by = "", acked_until, resolved_by = "", resolved_at, question } = alert;
   const until = acked_until ? ` until ${formatDateTime(acked_until)}` : "";
   const paging = describePaging(state, alert);
   return [
     channelLink(alert.channel),
     new Map(PRIORITY_OPTIONS).get(String(alert.priority)),
-    timedFact("Opened", alert.opened_at),
+    timedFact(question ? "Asked" : "Opened", alert.opened_at),
+    question && !resolved_at && `Waits until ${formatDateTime(question.expires_at)}`,
     count > 1 && `Reported ${pluralize(count, "time")}`,
     alert.state === "acked" && `Acknowledged by ${displayName(state, acked_by)}${until}`,
-    resolved_at && timedFact("Resolved", resolved_at, ` by ${displayName(state, resolved_by)}`),
+    resolved_at &&
+      timedFact(badgeOf(alert).label, resolved_at, ` by ${displayName(state, resolved_by)}`),
     alert.successor_id ? h("a", { href: alertUrl(alert.successor_id) }, "A new one is open") : null,
     alert.policy && `Policy ${alert.policy}`,
     paging && (alert.paging === "nobody" ? h("strong", { class: "error" }, paging) : paging),

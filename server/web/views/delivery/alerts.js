@@ -21,7 +21,7 @@ import { button, hint, input, textButton } from "../controls.js";
 import { HINTS } from "../hints.js";
 import { PRIORITY_ICONS } from "../messages/message.js";
 import { Task } from "../requests.js";
-import { ALERT_BADGES, describeHours } from "./descriptions.js";
+import { alertBadge, describeHours } from "./descriptions.js";
 import { channelLink, renderAlertTabs, renderFacts, renderSection, timedFact } from "./parts.js";
 import { RecordList } from "./record-list.js";
 import { SilenceForm } from "./silences.js";
@@ -52,8 +52,18 @@ export const emojiOf = ({ headers }) => parseTags(headers?.tags).emoji;
  * @param {Alert} alert
  * @returns {Badge}
  */
-export const badgeOf = ({ state, mine }) =>
-  mine ? ALERT_BADGES[state] : { ...ALERT_BADGES[state], tone: "neutral" };
+export const badgeOf = ({ state, mine, question }) =>
+  mine ? alertBadge(state, question) : { ...alertBadge(state, question), tone: "neutral" };
+
+/**
+ * Returns a button for each choice of an unresolved question. Returns `undefined` for other alerts.
+ * @param {Pick<Alert, "id" | "question"> & Partial<Pick<Alert, "state">>} alert
+ * @param {ViewContext["actions"]["delivery"]} delivery
+ */
+export function answerActions({ id, state, question }, delivery) {
+  const choices = state === "resolved" ? undefined : question?.choices;
+  return choices?.map((choice) => ({ label: choice, run: () => delivery.answer(id, choice) }));
+}
 
 /** @param {Alert} alert */
 export function renderPriority({ priority, state, mine }) {
@@ -118,7 +128,7 @@ function alertRecord({ state, actions: { delivery } }, alert) {
         timedFact("", alert.resolved_at ?? alert.opened_at),
       ),
     ],
-    actions: actions[alert.state],
+    actions: answerActions(alert, delivery) ?? actions[alert.state],
   };
 }
 

@@ -3,7 +3,14 @@
 
 /** @import { ViewContext } from "../../core/app.js" */
 
-import { alertUrl, channelTitle, kindOf, matchesPattern, nameOf } from "../../core/names.js";
+import {
+  alertUrl,
+  channelTitle,
+  isQuestionsChannel,
+  kindOf,
+  matchesPattern,
+  nameOf,
+} from "../../core/names.js";
 import { displayName } from "../../core/people.js";
 import { $ } from "../../lib/dom.js";
 import { formatMoment, pluralize } from "../../lib/format.js";
@@ -41,12 +48,20 @@ export class PagingBanners {
     this.#shownId = page?.alert_id;
     if (!page) return null;
 
-    const { alert_id: id, channel, summary } = page;
+    const { alert_id: id, channel, summary, choices } = page;
     const more = pages.length - 1;
     // The title of a monitor's alert starts with its channel.
-    const needsChannel = channel && !summary.startsWith(`${channel}: `);
-    const shown = pages.map((it) => ({ id: it.alert_id, channel: it.channel }));
+    const needsChannel =
+      channel && !isQuestionsChannel(channel) && !summary.startsWith(`${channel}: `);
+    const alerts = pages.filter((other) => !other.choices);
+    const shown = alerts.map((other) => ({ id: other.alert_id, channel: other.channel }));
     const acknowledge = () => this.#task.run(() => this.#delivery.respond("ack", shown));
+    /** @param {string} choice */
+    const answer = (choice) => () => this.#task.run(() => this.#delivery.answer(id, choice));
+    const responses = choices?.map((choice) => button(choice, answer(choice), "primary")) ?? [
+      button(alerts.length > 1 ? "Acknowledge all" : "Acknowledge", acknowledge, "primary"),
+    ];
+    const [lead, preposition] = choices ? ["You are asked", "in"] : ["You are paged", "for"];
     const dismiss = button("Dismiss", () => this.#delivery.dismissPages());
     return h(
       "div",
@@ -59,12 +74,12 @@ export class PagingBanners {
         h(
           "b",
           {},
-          needsChannel ? `You are paged for ${channelTitle(channel)}: ` : "You are paged: ",
+          needsChannel ? `${lead} ${preposition} ${channelTitle(channel)}: ` : `${lead}: `,
         ),
         h("a", { href: alertUrl(id) }, singleLine(summary)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),
-      inline(button(more ? "Acknowledge all" : "Acknowledge", acknowledge, "primary"), dismiss),
+      inline(...responses, dismiss),
       this.#task.render(),
     );
   }

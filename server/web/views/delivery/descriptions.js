@@ -31,11 +31,23 @@ import {
  */
 
 /** @type {Record<AlertInfo["state"], Badge>} */
-export const ALERT_BADGES = {
+const ALERT_BADGES = {
   open: { label: "Open", tone: "bad" },
   acked: { label: "Acknowledged", tone: "warning" },
   resolved: { label: "Resolved", tone: "good" },
 };
+
+/**
+ * Returns the badge for the state of an alert, which may be a question.
+ * @param {keyof typeof ALERT_BADGES} state
+ * @param {{ readonly answer?: string } | undefined} question
+ * @returns {Badge}
+ */
+export function alertBadge(state, question) {
+  if (!question) return ALERT_BADGES[state];
+  if (state !== "resolved") return { label: "Question", tone: "warning" };
+  return { label: question.answer ? `Answered ${question.answer}` : "Withdrawn", tone: "neutral" };
+}
 
 /**
  * No label may suggest that a person has seen the notification. Only an acknowledgment shows that.
@@ -163,11 +175,13 @@ export function describePaging(state, alert) {
  * @param {DeepReadonly<AlertInfo>} alert
  */
 export function timelineOf(state, alert) {
-  const { events = [], deliveries = [], skipped = [] } = alert;
+  const { events = [], deliveries = [], skipped = [], question } = alert;
+  const ended = `${alertBadge("resolved", question).label} by`;
+  const words = question ? { ...EVENTS, opened: "Asked by", resolved: ended } : EVENTS;
   /** @type {Step[]} */
   const steps = events.map(({ kind, by, at, until, note }) => ({
     at,
-    text: `${EVENTS[kind]} ${displayName(state, by)}`,
+    text: `${words[kind]} ${displayName(state, by)}`,
     detail: until && `Until ${formatDateTime(until)}`,
     note,
   }));

@@ -3,7 +3,7 @@
 /** @import { Child } from "../../lib/tree.js" */
 /** @import { Badge } from "./descriptions.js" */
 
-import { channelKey, channelTitle, urlOf } from "../../core/names.js";
+import { channelKey, channelTitle, isQuestionsChannel, urlOf } from "../../core/names.js";
 import { formatDateTime, formatRelative } from "../../lib/format.js";
 import { h } from "../../lib/tree.js";
 
@@ -12,7 +12,9 @@ export const renderBadge = ({ label, tone }) => h("span", { class: `badge ${tone
 
 /** @param {string} channel A channel or pattern. */
 export const channelLink = (channel) =>
-  h("a", { href: urlOf(channelKey(channel)) }, channelTitle(channel));
+  isQuestionsChannel(channel)
+    ? h("span", {}, channelTitle(channel))
+    : h("a", { href: urlOf(channelKey(channel)) }, channelTitle(channel));
 
 /**
  * Renders a fact such as "Opened 3 min ago", with the exact time as its tooltip.

@@ -10,7 +10,8 @@ import { Priority } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
 import { h, mount } from "../../lib/tree.js";
 import { button } from "../controls.js";
-import { ALERT_BADGES, PRIORITY_OPTIONS } from "../delivery/descriptions.js";
+import { answerActions } from "../delivery/alerts.js";
+import { alertBadge, PRIORITY_OPTIONS } from "../delivery/descriptions.js";
 import { renderBadge } from "../delivery/parts.js";
 import { Task } from "../requests.js";
 
@@ -40,6 +41,7 @@ export function renderAlertControls(state, card, delivery) {
   const respond = (action) => task.run(() => delivery.respond(action, [card]));
   const detail = describeState(state, card);
   const isUnresolved = card.state === "open" || card.state === "acked";
+  const answers = answerActions(card, delivery);
   return mount(() =>
     h(
       "div",
@@ -48,11 +50,12 @@ export function renderAlertControls(state, card, delivery) {
         h(
           "span",
           {},
-          renderBadge(ALERT_BADGES[card.state]),
+          renderBadge(alertBadge(card.state, card.question)),
           detail && h("small", {}, ` ${detail}`),
         ),
-      card.state === "open" && button("Acknowledge", () => respond("ack")),
-      isUnresolved && button("Resolve", () => respond("resolve")),
+      ...(answers ?? []).map(({ label, run }) => button(label, () => task.run(run))),
+      !answers && card.state === "open" && button("Acknowledge", () => respond("ack")),
+      !answers && isUnresolved && button("Resolve", () => respond("resolve")),
       h("a", { href: alertUrl(card.id) }, "Timeline"),
       card.count > 1 && h("small", {}, `Reported ${pluralize(card.count, "time")}`),
       h("output", { class: "error" }, task.error),

@@ -4,7 +4,7 @@
 
 use super::rows::{RowWriter, field, list_summary, pluralize, quoted, remark};
 use crate::duration::format_seconds;
-use crate::message::alert::{AlertState, KEY};
+use crate::message::alert::{AlertState, CHOICES, ID, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, Conditions, DeliveryInfo, MonitorInfo, MonitorReply,
@@ -51,6 +51,12 @@ pub fn format_millis(millis: u64) -> String {
 /// `None` for any other message. The result is not escaped.
 pub fn alert_label(headers: &Headers<'_>) -> Option<String> {
     let state = AlertState::from_headers(headers.as_json())?;
+    if let Some((id, choices)) = headers.get(ID).zip(headers.get(CHOICES)) {
+        return Some(match state {
+            AlertState::Resolved => format!("[question {id}] "),
+            _ => format!("[question {id}: {}] ", choices.replace(',', " | ")),
+        });
+    }
     Some(match headers.get(KEY) {
         Some(key) => format!("[alert {} {state}] ", quoted(&key)),
         None => format!("[alert {state}] "),
@@ -144,8 +150,13 @@ pub(super) fn alert(reply: &AlertReply, rows: &mut RowWriter<'_>) -> String {
 
 pub(super) fn alerts(list: &AlertsReply, rows: &mut RowWriter<'_>) -> String {
     for alert in &list.alerts {
+        let question = alert.question.as_ref();
+        let choices = question.map(|question| question.choices.join(","));
+        let answer = question.and_then(|question| question.answer.as_deref());
         let details = [
             field("count", Some(alert.count).filter(|count| *count > 1)),
+            field("choices", choices.as_deref().map(quoted)),
+            field("answer", answer.map(quoted)),
             field("mine", (!alert.mine).then_some("no")),
             field("acked_by", alert.acked_by.as_ref()),
             rows.time_field("acked_until", alert.acked_until),

@@ -24,6 +24,7 @@ mod phones;
 mod policies;
 mod probe_schedule;
 mod probes;
+mod questions;
 mod random_readings;
 mod readings;
 mod redundancy;

@@ -263,6 +263,11 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
         .left("CHANNEL", |alert| &alert.channel)
         .left("KEY", |alert| &alert.key)
         .left("STATE", |alert| match alert.paging {
+            _ if let Some(question) = &alert.question => match &question.answer {
+                Some(answer) => format!("answered {answer}"),
+                None if alert.resolved_at.is_some() => "withdrawn".to_owned(),
+                None => format!("asks {}", question.choices.join("|")),
+            },
             _ if alert.silenced_until.is_some() => format!("{},silenced", alert.state),
             None | Some(PagingStatus::Active) => alert.state.to_string(),
             Some(PagingStatus::Nobody) => format!("{},pages-nobody", alert.state),

@@ -1,6 +1,7 @@
 //! Subcommands for alerts, monitors, silences and routes, and for who is paged.
 
 pub(crate) mod alerts;
+pub(crate) mod ask;
 pub(crate) mod calendar;
 pub(crate) mod contacts;
 pub(crate) mod monitors;

@@ -37,6 +37,7 @@ impl HubMessage {
             author: AlertAuthor {
                 tenant: None,
                 actor: None,
+                question: None,
                 precondition: Some(Arc::new(precondition)),
             },
         }

@@ -16,7 +16,7 @@ use hubbub_shared::protocol::conversation::{ConversationChange, PageEvent};
 use hubbub_shared::protocol::limits::MAX_ROUTE_BACKLOG_BYTES;
 use hubbub_store::Transaction;
 use hubbub_store::queue::{ClaimLimits, Job};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::iter;
 use std::sync::Arc;
@@ -125,13 +125,14 @@ fn spawn_consumer<F>(
 }
 
 /// Shows pages in people's open clients. Of the pages within one [`RING_INTERVAL`], each person
-/// gets the one with the highest priority, with a count of the others.
+/// gets the one with the highest priority, with a count of the others. Questions are shown singly.
 async fn ring_clients(server: Arc<Server>) {
     let pages = server.delivery.pages();
     while let Ok(first) = pages.recv().await {
-        let mut worst = HashMap::<Box<str>, (PageEvent, BTreeSet<u64>)>::new();
+        let mut worst = BTreeMap::<(Box<str>, Option<u64>), (PageEvent, BTreeSet<u64>)>::new();
         for (person, page) in iter::once(first).chain(iter::from_fn(|| pages.try_recv().ok())) {
-            let entry = worst.entry(person);
+            let question = (!page.choices.is_empty()).then_some(page.alert_id);
+            let entry = worst.entry((person, question));
             let (shown, ids) = entry.or_insert_with(|| (page.clone(), BTreeSet::new()));
             ids.insert(page.alert_id);
             if page.priority > shown.priority {
@@ -140,7 +141,7 @@ async fn ring_clients(server: Arc<Server>) {
         }
 
         let mut turn = server.writer.turn();
-        for (person, (mut page, mut ids)) in worst {
+        for ((person, _), (mut page, mut ids)) in worst {
             ids.remove(&page.alert_id);
             page.more = ids.len() as u64;
             page.more_ids.extend(ids);

@@ -8,6 +8,7 @@ use crate::channels::sync::ChannelSync;
 use crate::chat::db::conversations;
 use crate::paging::alerts::escalation::Pager;
 use crate::paging::alerts::key::Sender;
+use crate::paging::alerts::question::{self, QuestionStep};
 use crate::paging::alerts::responders::unseen_alert;
 use crate::paging::alerts::transition::{self, AlertMessage};
 use crate::paging::alerts::{self, quota};
@@ -28,7 +29,7 @@ use hubbub_shared::message::alert::{ACK_FOR, AlertState};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_direct_channel;
-use hubbub_shared::names::{HUB_ALERTS, is_system_channel};
+use hubbub_shared::names::{is_system_alert_channel, is_system_channel};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::messages::channels::StoredChannel;
@@ -47,6 +48,7 @@ pub(crate) struct AlertAuthor {
     /// The author that alerts and the audit log record, or `None` for the hub itself.
     pub actor: Option<Actor>,
     pub precondition: Option<Precondition>,
+    pub question: Option<QuestionStep>,
 }
 
 impl AlertAuthor {
@@ -56,6 +58,7 @@ impl AlertAuthor {
             tenant: Some(tenant),
             actor,
             precondition: None,
+            question: None,
         }
     }
 }
@@ -86,6 +89,13 @@ impl EffectContext {
         let key = &sender.select_key(sql, &self.access, channel, item)?;
         if let Some(tenant) = author.tenant {
             quota::check(sql, channel, key, item, tenant, &sender.token)?;
+            if author.question.is_none()
+                && let Some(alert) = alerts::db::unresolved(sql, channel, key)?
+                && let Some(denial) =
+                    question::change_denial(&alert, &Headers::trusted(item.headers))
+            {
+                return Err(denial.into());
+            }
         }
 
         let Some(principal) = principal else {
@@ -161,11 +171,11 @@ impl EffectContext {
 }
 
 /// Returns the state that a message requests for an alert. Messages on system channels, such as
-/// dead letters and replies, change no alert, except on [`HUB_ALERTS`].
+/// dead letters and replies, change no alert, unless the channel [has alerts](is_system_alert_channel).
 #[inline]
 pub(super) fn alert_state(channel: &str, item: &Item<'_>) -> Option<AlertState> {
     match AlertState::from_headers(item.headers) {
-        Some(_) if is_system_channel(channel) && channel != HUB_ALERTS => None,
+        Some(_) if is_system_channel(channel) && !is_system_alert_channel(channel) => None,
         state => state,
     }
 }
@@ -334,6 +344,7 @@ impl BatchEffects {
                 principal: actor.map(|actor| &actor.principal),
                 tenant: author.tenant,
                 state,
+                question: author.question.as_ref(),
                 item: &record.item,
             };
             let new = transition::apply(&mut pager, &message)?;

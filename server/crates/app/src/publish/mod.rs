@@ -523,7 +523,7 @@ impl Server {
     }
 
     /// Returns the author of the changes that a caller's messages make to alerts.
-    fn alert_author(&self, caller: &Caller) -> AlertAuthor {
+    pub(crate) fn alert_author(&self, caller: &Caller) -> AlertAuthor {
         // A mail has the login of its recipient's token, but the connection of whoever relays it.
         let tenant = match caller.login.as_deref() {
             Some(login) if login.is_authenticated() => {

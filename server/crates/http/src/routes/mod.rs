@@ -4,6 +4,7 @@
 //! publisher gives a notification in order to replace or delete it later.
 
 mod ack;
+mod ask;
 pub(crate) mod attachments;
 mod calendar;
 pub(crate) mod commands;
@@ -448,6 +449,11 @@ impl HttpSession {
                 self.run_command(Op::Token.spec(), request, arguments.as_bytes())
                     .await
             }
+            ("POST", ["ask", recipient]) => self.ask(recipient, request, body).await,
+            (_, ["ask", ..]) => Err(HttpError::new(
+                40500,
+                "to ask a question, POST its text to /v1/ask/CHANNEL",
+            )),
             (_, ["sso", rest @ ..]) => self.route_sso(rest, request, body).await,
             (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
             _ => Err(HttpError::not_found()),

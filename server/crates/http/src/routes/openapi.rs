@@ -48,6 +48,7 @@ fn generate() -> Value {
     api.add_webhooks();
     api.add_pings();
     api.add_ack_links();
+    api.add_questions();
     api.add_calendar_feed();
     for kind in &STREAM_KINDS {
         api.add_stream(kind);
@@ -346,6 +347,21 @@ impl Builder {
         }
     }
 
+    fn add_questions(&mut self) {
+        let responses = json!({
+            "200": text_response("text/plain", "The answer, unless it is `no`."),
+            "409": text_response("text/plain", "The answer `no`."),
+            "410": text_response("text/plain", "Why there is no answer."),
+        });
+        let summary = "ask a channel or @NAME a question, and wait for the answer";
+        let ask = self.add("POST /v1/ask/{channel}", "ask", summary, responses);
+        ask["requestBody"] = content("text/plain", string());
+        ask["parameters"] = json!([
+            query("choice", "Up to three answers, separated by commas."),
+            query("wait", "How long to wait. The default is 1h."),
+        ]);
+    }
+
     fn add_ack_links(&mut self) {
         let responses = json!({
             "200": text_response("text/html", "A page that shows the alert."),
@@ -360,7 +376,7 @@ impl Builder {
             (
                 "POST /v1/ack/{token}",
                 "ack_link",
-                "acknowledge a notification's alert",
+                "acknowledge a notification's alert, or with ?answer=CHOICE answer its question",
             ),
         ] {
             self.add(route, id, summary, responses.clone())["security"] = json!([]);

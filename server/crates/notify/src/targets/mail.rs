@@ -124,7 +124,7 @@ pub(crate) fn render(notification: &OutboundMessage, hub_url: &str) -> (String, 
     links.extend(
         notification
             .ack_link(hub_url)
-            .map(|url| ("Acknowledge".to_owned(), url)),
+            .map(|url| (notification.ack_label().to_owned(), url)),
     );
     links.extend(
         content

@@ -6,6 +6,7 @@
 
 use super::notifier::{Notifier, Parsed};
 use super::ntfy_ios::{NtfyIos, parse_upstream};
+use crate::answer_link;
 use crate::content::{self, Link};
 use crate::endpoint::PostUrl;
 use crate::keys::sha256_hex;
@@ -137,7 +138,7 @@ impl Sender {
             }
         }
         let priority = notification.priority();
-        let mut buttons = Vec::from_iter(ack_link.map(|link| acknowledge_button(&link, priority)));
+        let mut buttons = ack_link.map_or_default(|link| response_buttons(notification, &link));
         buttons.extend(actions.into_iter().filter_map(publishers_button));
         if let Some(link) = link
             && !notification.follows_click()
@@ -204,15 +205,29 @@ pub fn erase_topic_headers(headers: &Headers<'_>) -> Headers<'static> {
     kept
 }
 
-fn acknowledge_button(ack_link: &str, priority: u8) -> Value {
+/// Returns a button for each choice of a question, or else one that acknowledges.
+fn response_buttons(notification: &OutboundMessage, ack_link: &str) -> Vec<Value> {
     // Before version 1.26 of the Android app, only a swipe stops "Keep alerting", so a notification that
     // may be ringing must stay. See `NotificationService.kt` in
     // <https://github.com/binwiederhier/ntfy-android>.
-    let clear = priority < INSISTENT_PRIORITY;
-    json!({
-        "id": ACKNOWLEDGE_ID, "action": "http", "label": "Acknowledge", "clear": clear,
-        "url": ack_link, "method": "POST",
-    })
+    let clear = notification.priority() < INSISTENT_PRIORITY;
+    let button = |id: &str, label: &str, url: &str| {
+        json!({
+            "id": id, "action": "http", "label": label, "clear": clear, "url": url, "method": "POST",
+        })
+    };
+    if notification.choices().is_empty() {
+        return vec![button(ACKNOWLEDGE_ID, "Acknowledge", ack_link)];
+    }
+    let choices = notification.choices().iter().enumerate();
+    let buttons = choices.map(|(index, choice)| {
+        button(
+            &format!("answer-{index}"),
+            choice,
+            &answer_link(ack_link, choice),
+        )
+    });
+    buttons.collect()
 }
 
 /// Shows beside the label where a button leads, so that it cannot pass for the hub's. Returns `None`

@@ -62,7 +62,7 @@ impl Notifier for Pushover {
             .click()
             .filter(|it| it.url().len() <= MAX_URL_BYTES);
         let (url_title, url) = match (notification.ack_link(sender.hub_url()), click) {
-            (Some(link), _) => ("Acknowledge".to_owned(), link),
+            (Some(link), _) => (notification.ack_label().to_owned(), link),
             (None, Some(click)) => (format!("Open {}", click.place()), click.url().to_owned()),
             (None, None) => (
                 "Open in Hubbub".to_owned(),

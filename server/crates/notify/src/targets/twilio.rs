@@ -169,7 +169,7 @@ fn sms_text(notification: &OutboundMessage, hub_url: &str) -> String {
         title += &format!("\nAttachment: {}", file.url);
     }
     match notification.ack_link(hub_url) {
-        Some(link) => format!("{title}\nAcknowledge: {link}"),
+        Some(link) => format!("{title}\n{}: {link}", notification.ack_label()),
         None => format!("{title}\n{}", notification.link(hub_url)),
     }
 }
@@ -184,6 +184,9 @@ fn twiml(notification: &OutboundMessage, base_url: Option<&str>) -> String {
         // XML cannot represent these two characters, and a title has no control characters.
         _ => escape_html(&notification.title().replace(['\u{fffe}', '\u{ffff}'], "")),
     };
+    if !notification.choices().is_empty() {
+        return format!(r#"<Response><Say loop="2">{text}. Answer it in Hubbub.</Say></Response>"#);
+    }
     let Some(link) = base_url.and_then(|url| notification.ack_link(url)) else {
         return format!(r#"<Response><Say loop="2">{text}.</Say></Response>"#);
     };

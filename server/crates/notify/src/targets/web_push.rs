@@ -296,6 +296,9 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> Value {
     if let Some(url) = notification.ack_link(hub_url) {
         options["navigate"] = json!(url);
         options["data"]["ack_url"] = json!(url);
+        if !notification.choices().is_empty() {
+            options["data"]["choices"] = json!(notification.choices());
+        }
     }
     if notification.is_page() {
         options["requireInteraction"] = json!(true);

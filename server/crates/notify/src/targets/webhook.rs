@@ -7,6 +7,7 @@ use crate::sender::SendAttempt;
 use crate::{OutboundMessage, SendOutcome};
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
+use hubbub_shared::protocol::question::QuestionInfo;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::sync::Arc;
@@ -79,6 +80,8 @@ struct EventAlert<'a> {
     count: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    question: Option<&'a QuestionInfo>,
 }
 
 impl<'a> WebhookBody<'a> {
@@ -102,6 +105,7 @@ impl<'a> WebhookBody<'a> {
                 key: &alert.key,
                 count: alert.count,
                 by: alert.by.as_deref(),
+                question: alert.question.as_ref(),
             }),
             url: notification.link(hub_url),
         }

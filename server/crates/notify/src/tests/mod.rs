@@ -59,6 +59,7 @@ pub(crate) fn alert(reason: DeliveryReason) -> OutboundMessage {
         count: 1,
         by: (!reason.is_page()).then(|| "ann".into()),
         is_early: false,
+        question: None,
         ack_token: Some("ACKTOKEN".into()),
         bundled: Vec::new(),
         emergency: None,

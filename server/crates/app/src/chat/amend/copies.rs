@@ -147,6 +147,12 @@ impl Original<'_> {
             let headers = without_content(alert.headers.as_deref());
             alert.headers = headers.as_json().map(str::to_owned);
             (alert.payload, alert.is_json) = (DELETED_TEXT.to_owned(), false);
+            // Nobody can answer a question without its text.
+            if let Some(question) = &mut alert.question {
+                let now = hubbub_store::now(sql)?;
+                question.info.expires_at = question.info.expires_at.min(now);
+                alerts::db::set_timer(sql, id, alert.priority, now)?;
+            }
         }
         // A stored message does not say which of a group's senders it is from.
         transition::erase_group_text(&mut alert);

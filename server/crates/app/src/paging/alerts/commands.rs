@@ -30,7 +30,7 @@ use hubbub_net::logging::audit::Actor;
 use hubbub_notify::displayed_headers;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
-use hubbub_shared::names::{ClientName, HUB_ALERTS, quote, strip_hash};
+use hubbub_shared::names::{ClientName, is_system_alert_channel, quote};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
@@ -163,6 +163,10 @@ pub(crate) fn describe(
         title: headers.remove("title"),
         text: format!("{}{ellipsis}", &text[..end]),
         headers,
+        question: alert
+            .question
+            .as_ref()
+            .map(|question| question.info.clone()),
         priority: alert.priority,
         count: alert.open_count,
         opened_by: alert.opened_by.clone(),
@@ -190,11 +194,10 @@ pub(crate) fn describe(
 
 pub(crate) async fn alert(call: Arc<OwnedCall>) -> Result<Reply> {
     // Opening one of the hub's own alerts is refused like any publish to their channel.
-    let channel = if strip_hash(&call.command().required("channel")?) == HUB_ALERTS {
-        HUB_ALERTS.to_owned()
-    } else {
-        arguments::channel(&call.command())?
-    };
+    let mut channel = call.channel()?;
+    if !is_system_alert_channel(&channel) {
+        channel = arguments::ordinary_channel(&channel)?;
+    }
     let actions = ["open", "ack", "escalate", "resolve", "note"];
     let action = call.command().choice("action", &actions)?;
     if action != Some("ack") && call.command().value("for").is_some() {
@@ -257,7 +260,7 @@ fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &AlertRef) -> SqlResult<O
 
 /// Returns `true` if the caller may read an alert's channel, or may write to it and has reported the
 /// alert.
-fn may_know(call: &OwnedCall, alert: &Alert) -> bool {
+pub(super) fn may_know(call: &OwnedCall, alert: &Alert) -> bool {
     call.may(Permission::Read, &alert.channel)
         || call.may(Permission::Write, &alert.channel)
             && transition::has_reported(alert, call.tenant())
@@ -342,11 +345,8 @@ async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Res
         charge_snooze(&call, &alert)?;
     }
     let change = AlertChange {
-        tenant: call.tenant(),
-        state,
         ack_for_s,
-        from: call.caller.name.clone(),
-        by: call.caller.actor(),
+        ..AlertChange::by_caller(&call, state)
     };
     let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
     let published = call.commit(published).await?;
@@ -598,6 +598,10 @@ async fn reply_with(
 
 /// Returns a message in which `by` acknowledges or resolves an alert.
 pub(crate) fn change_item(alert: &Alert, state: AlertState, by: &str) -> ItemBuf<'static> {
+    // Only its transaction knows how a question has ended.
+    if alert.question.is_some() {
+        return alert_item(state, String::new());
+    }
     let change = transition::describe_change(state, by);
     let mut item = alert_item(state, format!("{change}: {}", alert.payload().to_text()));
     item.headers.set(header::CHANGE, &change);
@@ -616,6 +620,19 @@ pub(crate) struct AlertChange {
     pub from: ClientName,
     /// The author that the alert and the audit log record.
     pub by: Actor,
+}
+
+impl AlertChange {
+    /// Returns a lasting change by the caller of a command.
+    pub(super) fn by_caller(call: &OwnedCall, state: AlertState) -> AlertChange {
+        AlertChange {
+            tenant: call.tenant(),
+            state,
+            ack_for_s: None,
+            from: call.caller.name.clone(),
+            by: call.caller.actor(),
+        }
+    }
 }
 
 impl Server {

@@ -8,7 +8,8 @@ use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
 use super::{clock, reminder, timeline, transition};
 use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
 use crate::paging::delivery::job::{
-    AlertNotice, COUNTED_OWNER, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, alert_job_key,
+    AlertNotice, COUNTED_OWNER, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, QUESTION_OWNER,
+    alert_job_key,
 };
 use crate::paging::delivery::{DeliveryService, DeliveryTable, Destination, Skip, Wakeups};
 use crate::paging::health::liveness::Liveness;
@@ -65,7 +66,7 @@ pub(crate) struct Pager<'a> {
     pub now: Timestamp,
     pub wakeups: &'a mut Wakeups,
     /// See [`DeliveryService::available_since_ms`].
-    available_since_ms: Timestamp,
+    pub(super) available_since_ms: Timestamp,
     liveness: &'a Liveness,
 }
 
@@ -177,7 +178,8 @@ impl<'a> Pager<'a> {
             self.plan_take_over(alert)?;
         }
         let news_at = transition::deferred_news_at(alert);
-        let next = next.into_iter().chain(news_at).min();
+        let withdrawal_at = self.withdrawal_at(alert);
+        let next = next.into_iter().chain(news_at).chain(withdrawal_at).min();
         if next.is_some() && alert.state() != AlertState::Resolved {
             self.wakeups.add_queue(TIMER_QUEUE);
         }
@@ -185,9 +187,16 @@ impl<'a> Pager<'a> {
         let next = next.filter(|next| *next > self.now);
         let due_at = match next {
             None if transition::is_reopening_due(alert, self.now) => self.now,
+            None if withdrawal_at.is_some() => self.now,
             next => next.unwrap_or(self.now + IDLE),
         };
         db::set_timer(self.sql, alert.id, alert.priority, due_at)
+    }
+
+    /// Returns when the hub withdraws an alert, if it is an unresolved question.
+    pub(super) fn withdrawal_at(&self, alert: &Alert) -> Option<Timestamp> {
+        let question = alert.question.as_ref().filter(|_| alert.is_unresolved())?;
+        Some(question.ends_at(self.available_since_ms))
     }
 
     /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
@@ -240,9 +249,10 @@ impl<'a> Pager<'a> {
         timeline::add_change(self.sql, alert, kind, author, self.now)
     }
 
-    /// Counts an alert in the reports about its policy, once.
+    /// Counts an alert in the reports about its policy, once. A question is no incident.
     pub(super) fn count(&mut self, alert: &Alert) -> Result<(), Error> {
-        let Some(policy) = self.table.policy_of(alert, self.now) else {
+        let policy = self.table.policy_of(alert, self.now);
+        let Some(policy) = policy.filter(|_| alert.question.is_none()) else {
             return Ok(());
         };
         report::db::add_alert(self.sql, alert, &policy.name, &transition::headline(alert))
@@ -754,6 +764,10 @@ impl<'a> Pager<'a> {
                 count: alert.open_count,
                 by: by.map(str::to_owned),
                 is_early: matches!(context, Context::Page { is_early: true }),
+                question: alert
+                    .question
+                    .as_ref()
+                    .map(|question| question.info.clone()),
             }),
             more: 0,
         }
@@ -779,7 +793,9 @@ impl<'a> Pager<'a> {
             owner: Some(&owner),
             ..job.to_row()
         };
-        if let Context::Counted(..) = context {
+        if alert.question.is_some() {
+            row.owner = Some(QUESTION_OWNER);
+        } else if let Context::Counted(..) = context {
             row.owner = Some(COUNTED_OWNER);
             row.due_at = Some(
                 self.now
@@ -863,13 +879,18 @@ fn new_page(
 }
 
 fn page_event(alert: &Alert) -> PageEvent {
-    let text = transition::summary(alert);
+    let mut text = transition::summary(alert);
+    // A title alone does not say what an answer would mean.
+    if alert.question.is_some() && alert.headers().get("title").is_some() {
+        text += &format!(": {}", alert.payload);
+    }
     PageEvent {
         alert_id: alert.id as u64,
         channel: alert.channel.clone(),
         key: alert.key.clone(),
         summary: text[..text.floor_char_boundary(MAX_SUMMARY_BYTES)].to_owned(),
         priority: alert.priority,
+        choices: (alert.question.as_ref()).map_or_default(|question| question.info.choices.clone()),
         more: 0,
         more_ids: Vec::new(),
     }

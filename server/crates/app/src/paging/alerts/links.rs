@@ -18,8 +18,10 @@ use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::delivery::AlertInfo;
 use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::question::QuestionInfo;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The number of acknowledgments that are published in one turn.
@@ -50,6 +52,11 @@ pub struct LinkedAlert {
 }
 
 impl AckLink {
+    /// Returns the question that the link is about. Such a link covers no other alert.
+    pub fn question(&self) -> Option<&QuestionInfo> {
+        self.alerts[0].info.question.as_ref()
+    }
+
     /// Iterates over the open alerts that the recipient may acknowledge.
     pub fn pending(&self) -> impl Iterator<Item = &LinkedAlert> {
         self.open().filter(|alert| alert.denial.is_none())
@@ -137,11 +144,61 @@ impl Server {
             return Err(denial);
         }
 
+        let change = self.change_by_link(link, AlertState::Acked, addr);
+        let mut count = 0;
+        for batch in pending.chunks(BATCH) {
+            let mut turn = self.writer.turn();
+            self.quotas
+                .charge(change.tenant, batch.len(), 0, turn.now.instant);
+            let published: Result<Vec<_>> = batch
+                .iter()
+                .map(|alert| self.change_alert(&alert.row, change.clone(), &mut turn))
+                .collect();
+            turn.finish().await;
+            count += try_join_all(published?).await?.iter().flatten().count();
+        }
+        Ok(count)
+    }
+
+    /// Answers the question of a link in the name of its recipient, unless it has ended.
+    ///
+    /// # Errors
+    /// `not-allowed`, `bad-argument` unless it has this `choice`, and `storage`.
+    pub async fn answer_link(
+        self: &Arc<Self>,
+        link: &AckLink,
+        choice: &str,
+        addr: Option<IpAddr>,
+    ) -> Result<()> {
+        let alert = &link.alerts[0].row;
+        let change = self.change_by_link(link, AlertState::Resolved, addr);
+        let (server, login) = (
+            self.clone(),
+            self.access.login(link.login.principal.clone()),
+        );
+        let (actor, row) = (change.by.clone(), alert.clone());
+        let denial = self.store.query(change.tenant.id, move |sql| {
+            server.answer_denial(sql, Some(&login), &actor, &row)
+        });
+        if let Some(denial) = denial.await? {
+            return Err(denial);
+        }
+        let mut turn = self.writer.turn();
+        let published = self.answer(alert, choice, change, &mut turn);
+        turn.finish().await;
+        published?.await.map(drop)
+    }
+
+    fn change_by_link(
+        &self,
+        link: &AckLink,
+        state: AlertState,
+        addr: Option<IpAddr>,
+    ) -> AlertChange {
         let ip = addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-        let tenant = self.tenant(Some(&link.login), ip);
-        let change = AlertChange {
-            tenant,
-            state: AlertState::Acked,
+        AlertChange {
+            tenant: self.tenant(Some(&link.login), ip),
+            state,
             ack_for_s: None,
             // An address is not a valid name, so the hub publishes on its behalf.
             from: ClientName::parse(&link.recipient).unwrap_or_else(|_| ClientName::hub()),
@@ -152,19 +209,6 @@ impl Server {
                 credential: "link".into(),
                 addr,
             },
-        };
-
-        let mut count = 0;
-        for batch in pending.chunks(BATCH) {
-            let mut turn = self.writer.turn();
-            self.quotas.charge(tenant, batch.len(), 0, turn.now.instant);
-            let published: Result<Vec<_>> = batch
-                .iter()
-                .map(|alert| self.change_alert(&alert.row, change.clone(), &mut turn))
-                .collect();
-            turn.finish().await;
-            count += try_join_all(published?).await?.iter().flatten().count();
         }
-        Ok(count)
     }
 }

@@ -4,6 +4,7 @@
 //! stores that message ([`transition`]). The same transaction creates the notifications that are
 //! due ([`escalation`]), and sets a timer for the next ones ([`timers`]).
 
+pub(crate) mod ask;
 mod clock;
 pub(crate) mod commands;
 pub mod db;
@@ -15,6 +16,7 @@ pub(crate) mod links;
 mod list;
 pub(crate) mod outsiders;
 mod ownership;
+pub(crate) mod question;
 pub(crate) mod quota;
 pub(crate) mod reminder;
 pub(crate) mod responders;

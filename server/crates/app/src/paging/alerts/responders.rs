@@ -4,7 +4,7 @@ use super::db::{self, Alert, AlertId};
 use hubbub_auth::AccessControl;
 use hubbub_broker::Login;
 use hubbub_shared::Timestamp;
-use hubbub_shared::names::{HUB_ALERTS, fold_case};
+use hubbub_shared::names::{fold_case, is_system_alert_channel};
 use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::oncall::Obstacle;
@@ -65,9 +65,8 @@ impl Skip {
 }
 
 /// Returns the permission on `channel` that it takes to acknowledge, resolve or silence its alerts.
-/// Nobody may write to the channel of the hub's own alerts, and only admins may read it.
 pub fn respond_permission(channel: &str) -> Permission {
-    if channel == HUB_ALERTS {
+    if is_system_alert_channel(channel) {
         Permission::Read
     } else {
         Permission::Write

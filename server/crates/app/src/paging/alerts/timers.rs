@@ -2,7 +2,8 @@
 
 use super::db::{self, Alert};
 use super::escalation::{Pager, expiry_at};
-use super::{outsiders, reminder, transition};
+use super::question::Question;
+use super::{outsiders, question, reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
 use crate::paging::hub_message::HubMessage;
@@ -23,7 +24,8 @@ impl Server {
     /// Creates the pages and notices that are due for the alerts of `timers`, deletes expired
     /// alerts, and announces the hand-overs of their rotations.
     ///
-    /// Returns the messages that reopen alerts; see [`transition::is_reopening_due`].
+    /// Returns the messages that withdraw questions, and those that reopen alerts; see
+    /// [`transition::is_reopening_due`].
     pub(crate) async fn handle_alert_timers(
         self: Arc<Self>,
         timers: Vec<Job>,
@@ -44,7 +46,11 @@ impl Server {
             let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();
             let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
-            let now = pager.now;
+            let Pager {
+                now,
+                available_since_ms,
+                ..
+            } = pager;
             for name in rotations {
                 pager.advance_rotation(name)?;
             }
@@ -70,8 +76,17 @@ impl Server {
                         .send_outsider_notices(timer)?;
                     continue;
                 }
+                let has_ended =
+                    move |question: &Question, now| question.ends_at(available_since_ms) <= now;
                 match db::get(sql, key.parse().unwrap_or(0))? {
                     None => drop(queue::ack(sql, &[timer.lease])?),
+                    Some(alert)
+                        if alert.is_unresolved()
+                            && (alert.question.as_ref())
+                                .is_some_and(|question| has_ended(question, now)) =>
+                    {
+                        messages.push(question::withdrawal(&alert, has_ended));
+                    }
                     Some(alert) if transition::is_reopening_due(&alert, now) => {
                         messages.push(reopening(&alert));
                     }

@@ -6,6 +6,7 @@ use super::escalation::Pager;
 use super::group::{self, Content, Group};
 use super::key::{Sender, normalize_key};
 use super::outsiders::{Action, Interruption};
+use super::question::{self, QuestionStep};
 use super::timeline;
 use crate::paging::delivery::job;
 use crate::paging::oncall::coverage::{Coverage, paged_destinations};
@@ -26,6 +27,7 @@ use hubbub_shared::protocol::limits::{
     MAX_ALERT_TIME, MAX_HOPS, MAX_RESOLVED_ALERTS_PER_TENANT, MAX_SHORT_TEXT_BYTES,
 };
 use hubbub_shared::{Timestamp, duration};
+use hubbub_store::hints::Hint;
 use hubbub_store::{Error, Sql};
 use std::time::Duration;
 
@@ -65,6 +67,7 @@ pub(crate) struct AlertMessage<'a> {
     /// The publisher's tenant, or `None` if the hub itself is the publisher.
     pub tenant: Option<Tenant>,
     pub state: AlertState,
+    pub question: Option<&'a QuestionStep>,
     pub item: &'a Item<'a>,
 }
 
@@ -98,6 +101,8 @@ pub(crate) fn apply<'a>(
         header::COUNT,
         header::DUPLICATE,
         header::ROUTING_KEY,
+        header::CHOICES,
+        header::ANSWER,
     ] {
         item.headers.remove(name);
     }
@@ -196,7 +201,10 @@ pub(crate) fn audit_entry(channel: &str, headers: &Headers<'_>) -> Option<(Strin
     let change = match (state, ack_duration(headers)) {
         (AlertState::Acked, Some(time)) => format!("acked for {}s", time.as_secs()),
         (AlertState::Acked, None) if has_changed => "acked".to_owned(),
-        (AlertState::Resolved, _) if has_changed => "resolved".to_owned(),
+        (AlertState::Resolved, _) if has_changed => match headers.get(header::ANSWER) {
+            Some(answer) => format!("answered {answer}"),
+            None => "resolved".to_owned(),
+        },
         _ => return None,
     };
     Some((format!("alert/{channel}/{id}"), change))
@@ -276,6 +284,10 @@ fn new_alert(message: &AlertMessage<'_>, key: String, now: Timestamp) -> Alert {
         token: message.identify_sender().token,
         opened_by: message.author.to_owned(),
         opened_at: now,
+        question: match message.question {
+            Some(QuestionStep::Ask(question)) => Some(question.clone()),
+            _ => None,
+        },
         ..Alert::default()
     }
 }
@@ -371,13 +383,21 @@ fn show_state(item: &mut ItemBuf<'_>, alert: Option<&Alert>, message: &AlertMess
         headers.set(header::ID, &alert.id.to_string());
         headers.set(header::COUNT, &alert.open_count.to_string());
     }
+    let asked = alert.and_then(|alert| alert.question.as_ref());
+    if let Some(question) = asked {
+        headers.set(header::CHOICES, &question.info.choices.join(","));
+        if let Some(answer) = &question.info.answer {
+            headers.set(header::ANSWER, answer);
+        }
+    }
     // The hub's own messages, such as `backup is up`, need no explanation.
-    if state == AlertState::Open || message.tenant.is_none() {
+    if state == AlertState::Open || message.tenant.is_none() && asked.is_none() {
         return;
     }
 
     let by = alert.and_then(|alert| alert.resolved_by.as_deref().or(alert.acked_by.as_deref()));
-    let change = describe_change(state, by.unwrap_or(message.author));
+    let change = alert.and_then(question::describe_end);
+    let change = change.unwrap_or_else(|| describe_change(state, by.unwrap_or(message.author)));
     let problem = alert.map(|it| it.payload().to_text()).unwrap_or_default();
     let text = item.payload.get().to_text();
     let placeholder = message.state.default_text(&key_of(message.item));
@@ -606,7 +626,12 @@ fn resolve(
     message: &AlertMessage<'_>,
 ) -> Result<(), Error> {
     let is_recovery = is_recovery(alert, message);
-    if !is_recovery
+    if let Some(question) = &mut alert.question {
+        if let Some(QuestionStep::Answer(choice)) = message.question {
+            question.info.answer = Some(choice.clone());
+        }
+        pager.wakeups.hints.insert(Hint::Questions);
+    } else if !is_recovery
         && alert.state() == AlertState::Open
         && let Some(principal) = message.principal
     {

@@ -10,6 +10,7 @@ use hubbub_shared::message::notification::{DEFAULT_PRIORITY, parse_priority};
 use hubbub_shared::message::{Headers, alert};
 use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::delivery::DeliveryReason;
+use hubbub_shared::protocol::question::QuestionInfo;
 use hubbub_store::queue::{Job, NewJob, envelope};
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,9 @@ const PAGE_KEY_PREFIX: &str = "page-";
 /// The job owner of the resolutions of alerts whose pages were only counted in a bundle. They are
 /// bundled too.
 pub(crate) const COUNTED_OWNER: &str = "$alerts/counted";
+
+/// The job owner of the notifications about questions. Each needs its own buttons, so none is bundled.
+pub(crate) const QUESTION_OWNER: &str = "$alerts/question";
 
 /// The [`envelope`] of a delivery.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -65,6 +69,8 @@ pub(crate) struct AlertNotice {
     pub by: Option<String>,
     /// Whether the page precedes its time, because the step before reaches nobody.
     pub is_early: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub question: Option<QuestionInfo>,
 }
 
 impl DeliveryJob {

@@ -262,7 +262,7 @@ impl DeliveryService {
 
     /// Returns `true` if the person with this name has a client open, on any server, that keeps
     /// their read markers up to date.
-    fn is_present(&self, person: &str) -> bool {
+    pub(crate) fn is_present(&self, person: &str) -> bool {
         let account = self.access.cache().account(person).map(Account::id);
         account.is_some_and(|id| self.broker.channels.is_subscribed(&changes_channel(&id)))
     }

@@ -12,6 +12,7 @@ use hubbub_auth::AccessControl;
 use hubbub_broker::AccountId;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
+use hubbub_shared::names::direct::{QUESTIONS_PREFIX, key_name};
 use hubbub_shared::names::{HUB_ALERTS, fold_case};
 use hubbub_shared::protocol::oncall::Obstacle;
 use std::cell::OnceCell;
@@ -214,6 +215,14 @@ impl<'a> Coverage<'a> {
             Recipient::Admins if self.admins().is_empty() => nobody(Obstacle::NoContactMethod),
             Recipient::Admins => return self.admins().iter().map(reach_person).collect(),
             Recipient::Person(account) => reach_person(account),
+            Recipient::Addressee => {
+                let name = channel.strip_prefix(QUESTIONS_PREFIX).and_then(key_name);
+                let account = name.and_then(|name| Some(self.access.cache().account(&name)?.id()));
+                account.map_or_else(
+                    || nobody(Obstacle::Deleted),
+                    |account| reach_person(&account),
+                )
+            }
             Recipient::OnCall(name) | Recipient::NextOnCall(name) => {
                 let rotation = self.table.rotation(name);
                 let shift = rotation.map(|rotation| rotation.shift_at(at));

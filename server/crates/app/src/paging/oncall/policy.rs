@@ -6,10 +6,12 @@ use hubbub_auth::digest;
 use hubbub_broker::AccountId;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
+use hubbub_shared::names::direct::is_questions_channel;
 use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::fmt;
+use std::sync::LazyLock;
 
 /// The name of the policy that applies where no other does.
 pub(crate) const DEFAULT_POLICY: &str = "default";
@@ -54,7 +56,19 @@ pub enum Recipient {
     NextOnCall(String),
     /// An outside target.
     Target(DestinationId),
+    /// The person to whom the alert's channel of questions belongs.
+    Addressee,
 }
+
+/// The policy of the questions to one person.
+static PERSONAL_POLICY: LazyLock<Policy> = LazyLock::new(|| Policy {
+    name: "(personal)".to_owned(),
+    steps: vec![PolicyStep {
+        after_s: 0,
+        recipients: vec![Recipient::Addressee],
+    }],
+    ..Policy::default()
+});
 
 impl Default for Policy {
     /// Returns the default policy until an admin replaces it. It pages the admins.
@@ -147,6 +161,7 @@ impl fmt::Display for Recipient {
             Recipient::OnCall(name) => write!(f, "rotation:{name}"),
             Recipient::NextOnCall(name) => write!(f, "rotation:{name}+1"),
             Recipient::Target(id) => write!(f, "target:{id}"),
+            Recipient::Addressee => f.write_str("addressee"),
         }
     }
 }
@@ -203,6 +218,9 @@ impl Policies {
     /// Returns `None` if the priority is below that of the default policy. The hub's own alerts
     /// always have a policy.
     pub fn select(&self, channel: &str, priority: u8, at: Timestamp) -> Option<&Policy> {
+        if is_questions_channel(channel) {
+            return Some(&PERSONAL_POLICY);
+        }
         let candidates = self.named.iter().filter_map(|policy| {
             let Policy { filter, name, .. } = policy;
             let pattern = policy.matching_pattern(channel)?;

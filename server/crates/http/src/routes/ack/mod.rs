@@ -8,14 +8,16 @@ pub(super) mod page;
 use crate::body::RequestBody;
 use crate::error::HttpError;
 use crate::request::{HttpRequest, MAX_HEAD};
-use crate::response::{self, Response};
+use crate::response::{self, Response, ResponseExt, TEXT};
 use crate::session::HttpSession;
 use hubbub_app::AckLink;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::names::display_name;
+use hyper::StatusCode;
 
 impl HttpSession {
-    /// Shows the alerts that `token` refers to. Acknowledges them first unless the method is `GET` or
-    /// `HEAD`.
+    /// Shows the alerts that `token` refers to. Acknowledges them first, or gives the `answer` in the
+    /// query, unless the method is `GET` or `HEAD`.
     pub(super) async fn open_ack_link(
         &mut self,
         token: &str,
@@ -30,12 +32,46 @@ impl HttpSession {
         if request.method == "GET" {
             return Ok(page::link(&link, &describe_successors(&link), is_drill));
         }
-        let (link, outcome) = self.acknowledge(token).await?;
+        let (link, outcome, status) = match request.query_parameter(&["answer"]) {
+            Some(choice) => self.answer(token, &choice).await?,
+            None => {
+                let (link, outcome) = self.acknowledge(token).await?;
+                (link, outcome, StatusCode::OK)
+            }
+        };
         // The button of a push notification has no page to show.
         if request.header("accept") == Some("text/plain") {
-            return Ok(response::ok("text/plain; charset=utf-8", outcome));
+            return Ok(response::ok(TEXT, outcome).with_status(status));
         }
-        Ok(page::link(&link, &outcome, is_drill))
+        Ok(page::link(&link, &outcome, is_drill).with_status(status))
+    }
+
+    /// Answers the question of a link. Returns its new state, and says what has happened. The ntfy
+    /// app shows only the status, which is therefore an error unless `choice` is the answer.
+    async fn answer(
+        &self,
+        token: &str,
+        choice: &str,
+    ) -> Result<(AckLink, String, StatusCode), HttpError> {
+        let link = self.find_link(token).await?;
+        self.require_open()?;
+        let answered = (self.shared.server).answer_link(&link, choice, Some(self.client.ip()));
+        self.wait_for(answered).await?;
+
+        let link = self.find_link(token).await?;
+        let question = link.question().ok_or_else(HttpError::not_found)?;
+        let by = link.alerts[0].info.resolved_by.as_deref().map(display_name);
+        let (outcome, status) = match question.answer.as_deref() {
+            None => (page::WITHDRAWN.to_owned(), StatusCode::GONE),
+            answer if answer == question.find_choice(choice) => {
+                (format!("{}.", question.describe_end(by)), StatusCode::OK)
+            }
+            Some(_) => {
+                let outcome = format!("Too late. {}.", question.describe_end(by));
+                (outcome, StatusCode::CONFLICT)
+            }
+        };
+        Ok((link, outcome, status))
     }
 
     /// Handles the form that Twilio posts during a call, and returns what to say next, as TwiML.
@@ -118,7 +154,7 @@ fn describe_successors(link: &AckLink) -> String {
 pub(super) fn error_response(error: &HttpError, is_drill: bool) -> Response {
     let heading = match error.status() {
         404 => "This link is no longer valid",
-        403 => "You cannot acknowledge this alert",
+        403 => "You cannot respond to this alert",
         _ => "That did not work. Please try again.",
     };
     response::error_with_body(error, page::error(heading, &error.message, is_drill))

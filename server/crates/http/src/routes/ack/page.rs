@@ -5,7 +5,7 @@ use crate::response::{self, Response, ResponseExt};
 use crate::web::DRILL_BANNER;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_app::{AckLink, LinkedAlert};
-use hubbub_notify::{Content, plain_text};
+use hubbub_notify::{Content, answer_link, plain_text};
 use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::delivery::alert_summary;
@@ -20,6 +20,9 @@ use hyper::{StatusCode, header};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 use std::time::Duration;
+
+/// What a person is told about a question that has ended without an answer.
+pub(super) const WITHDRAWN: &str = "This question was withdrawn. Nothing waits for an answer.";
 
 const STYLE: &str = include_str!("page.css");
 /// The maximum length of the text on the page, in bytes. The web client shows all of it.
@@ -41,7 +44,12 @@ pub(super) fn link(link: &AckLink, notice: &str, is_drill: bool) -> Response {
     let first = &link.alerts[0];
     let alert = &first.info;
     let channel = display_name(&alert.channel);
-    let state = state_label(alert.state);
+    let (state, notice) = match (&alert.question, alert.state) {
+        (None, state) => (state_label(state), notice),
+        (Some(_), AlertState::Open | AlertState::Acked) => ("Question", notice),
+        (Some(question), _) if question.answer.is_some() => ("Answered", notice),
+        (Some(_), _) => ("Withdrawn", WITHDRAWN),
+    };
     let text = plain_text(alert.text.trim(), &alert.headers);
     let text = shorten(&text, MAX_TEXT_BYTES);
     let (heading, text) = match (&alert.title, text.split_once('\n')) {
@@ -163,6 +171,16 @@ fn extras(content: &Content) -> String {
 }
 
 fn form(link: &AckLink) -> String {
+    if let Some(question) = link.question() {
+        let is_waiting = link.alerts[0].info.resolved_at.is_none();
+        let choices = question.choices.iter().filter(|_| is_waiting);
+        let buttons = choices.map(|choice| {
+            let (action, label) = (answer_link("", choice), escape_html(choice));
+            format!("<button formaction=\"{action}\">{label}</button>")
+        });
+        let buttons = String::from_iter(buttons);
+        return format!("<form method=\"post\" class=\"choices\">{buttons}</form>");
+    }
     let (what, pronoun) = match link.pending().count() {
         0 => return String::new(),
         1 if link.alerts.len() == 1 => (String::new(), "it"),
@@ -201,15 +219,19 @@ fn timeline(alert: &AlertInfo, now: Timestamp) -> String {
         AlertState::Acked => alert.acked_until.as_ref(),
         _ => None,
     };
+    let (opened, resolved) = match &alert.question {
+        Some(question) => ("Asked", escape_html(&question.describe_end(None))),
+        None => ("Opened", "Resolved".to_owned()),
+    };
     let events = [
-        ("Opened", Some(&alert.opened_at), Some(&alert.opened_by)),
+        (opened, Some(&alert.opened_at), Some(&alert.opened_by)),
         (
             "Acknowledged",
             alert.acked_at.as_ref(),
             alert.acked_by.as_ref(),
         ),
         (
-            "Resolved",
+            &resolved,
             alert.resolved_at.as_ref(),
             alert.resolved_by.as_ref(),
         ),

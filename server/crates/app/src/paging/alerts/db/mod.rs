@@ -7,6 +7,7 @@ mod deliveries;
 
 pub use self::deliveries::*;
 
+use super::question::Question;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
@@ -107,6 +108,8 @@ pub struct Alert {
     pub reminded_at: Option<Timestamp>,
     pub resolved_by: Option<String>,
     pub resolved_at: Option<Timestamp>,
+    /// Set if the alert waits for an answer, or has done so.
+    pub question: Option<Question>,
 }
 
 impl Alert {
@@ -167,17 +170,18 @@ macro_rules! select {
                 acked_until_ms, resolved_by, resolved_ms, sender, reporters, acked_principal,
                 paging_status, paging_status_ms, announced_priority, next_news_ms,
                 has_deferred_news, skipped, paused_after_ms, policy_digest, reminded_ms,
-                escalated_by, escalated_ms, token, snooze
+                escalated_by, escalated_ms, token, snooze, question
             FROM alert WHERE ",
             $condition
         )
     };
 }
 
-/// The condition that an alert, outside the channel `$2`, has paged nobody since the time `$1`.
+/// The condition that an alert, outside the channel `$2`, has paged nobody since the time `$1`. The
+/// asker of a question learns that by itself.
 macro_rules! is_unpaged {
     () => {
-        "paging_status = 'nobody' AND paging_status_ms <= $1 AND channel <> $2"
+        "paging_status = 'nobody' AND paging_status_ms <= $1 AND channel <> $2 AND question IS NULL"
     };
 }
 
@@ -325,7 +329,7 @@ pub fn unpaged(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<Vec<
 /// destinations have been failing since `since`.
 pub fn undelivered(sql: &mut dyn Sql, since: Timestamp, limit: usize) -> Result<Vec<Alert>, Error> {
     let select = select!(
-        "resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2
+        "resolved_ms IS NULL AND paging_status = 'active' AND channel <> $2 AND question IS NULL
             AND EXISTS (SELECT 1 FROM alert_delivery JOIN destination ON queue = destination
                 WHERE alert = alert.id AND round = alert.round AND policy IS NOT NULL
                     AND state IN ('queued', 'retrying', 'failed') AND queued_ms <= $1
@@ -367,9 +371,10 @@ pub fn update(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
             resolved_ms = $15, sender = $16, reporters = $17, acked_principal = $18,
             announced_priority = $19, next_news_ms = $20, has_deferred_news = $21,
             paused_after_ms = $22, policy_digest = $23, escalated_by = $24, escalated_ms = $25,
-            snooze = $26
+            snooze = $26, question = $27
         WHERE id = $1";
     let snooze = alert.snooze.as_ref().map(serde_json::to_string);
+    let question = alert.question.as_ref().map(serde_json::to_string);
     sql.execute(
         update,
         &[
@@ -399,6 +404,7 @@ pub fn update(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
             &alert.escalated_by,
             &alert.escalated_at,
             &snooze.and_then(Result::ok),
+            &question.and_then(Result::ok),
         ],
     )
     .map(drop)
@@ -496,6 +502,7 @@ impl FromRow for Alert {
         let reporters: String = row.take("reporters")?;
         let status: Option<PagingStatus> = row.take("paging_status")?;
         let snooze: Option<String> = row.take("snooze")?;
+        let question: Option<String> = row.take("question")?;
         Ok(Alert {
             id: row.take("id")?,
             channel: row.take("channel")?,
@@ -532,6 +539,7 @@ impl FromRow for Alert {
             reminded_at: row.take("reminded_ms")?,
             resolved_by: row.take("resolved_by")?,
             resolved_at: row.take("resolved_ms")?,
+            question: question.and_then(|json| serde_json::from_str(&json).ok()),
         })
     }
 }

@@ -459,7 +459,7 @@ pub fn set_paid_pages(
 }
 
 /// Postpones a destination's due pages of at most this priority to `until`. If `owner` is set,
-/// only the pages of that job owner are postponed.
+/// only the pages of that job owner are postponed. Those of the owner `except` never are.
 ///
 /// Returns leases on them, which last until they are claimed, held again or replaced.
 pub fn hold_pages(
@@ -467,15 +467,17 @@ pub fn hold_pages(
     destination: DestinationId,
     priority: u8,
     owner: Option<&str>,
+    except: Option<&str>,
     until: Timestamp,
 ) -> Result<Vec<Lease>, Error> {
     let update = concat!(
         "UPDATE job SET due_ms = $3, fence = fence + 1
-        WHERE priority <= $2 AND owner = coalesce($4, owner) AND NOT is_leased AND ",
+        WHERE priority <= $2 AND owner = coalesce($4, owner) AND owner <> coalesce($5, '')
+            AND NOT is_leased AND ",
         due_pages!("$1"),
         " RETURNING id, fence"
     );
-    sql.query(update, &[&destination, &priority, &until, &owner])
+    sql.query(update, &[&destination, &priority, &until, &owner, &except])
 }
 
 /// Like [`hold_pages`], for all of a destination's follow-ups that have this job owner, even if they are

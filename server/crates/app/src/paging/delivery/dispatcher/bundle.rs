@@ -14,7 +14,7 @@ use crate::paging::alerts::db::AlertId;
 use crate::paging::alerts::transition;
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::destination::Destination;
-use crate::paging::delivery::job::{COUNTED_OWNER, alert_of_key};
+use crate::paging::delivery::job::{COUNTED_OWNER, QUESTION_OWNER, alert_of_key};
 use hubbub_shared::Timestamp;
 use hubbub_shared::names::display_name;
 use hubbub_shared::protocol::limits::{
@@ -95,14 +95,45 @@ pub(super) fn admit(
         queue::release(sql, &[job.lease])?;
         // The waiting pages wake up together, so that the oldest can bundle the others.
         let wait_ms = (-left_ms).min(REFILL_MS - now.unix_ms() % REFILL_MS);
-        destinations::hold_pages(sql, destination.id, priority, owner, now.add_ms(wait_ms))?;
+        destinations::hold_pages(
+            sql,
+            destination.id,
+            priority,
+            owner,
+            None,
+            now.add_ms(wait_ms),
+        )?;
         return Ok(None);
     }
 
     if competitors.max(1) <= spare.min(left_ms / cost_ms) {
         return Ok(Some(Vec::new()));
     }
-    destinations::hold_pages(sql, destination.id, priority, owner, now.add_ms(REFILL_MS)).map(Some)
+    gather_pages(
+        sql,
+        destination,
+        job,
+        priority,
+        owner,
+        now.add_ms(REFILL_MS),
+    )
+    .map(Some)
+}
+
+/// Returns the due pages of `owner` that are bundled into `job`, and holds them `until` then.
+fn gather_pages(
+    sql: &mut dyn HubLock,
+    destination: &Destination,
+    job: &Job,
+    priority: u8,
+    owner: Option<&str>,
+    until: Timestamp,
+) -> Result<Vec<Lease>, Error> {
+    let questions = Some(QUESTION_OWNER);
+    if job.owner.as_deref() == questions {
+        return Ok(Vec::new());
+    }
+    destinations::hold_pages(sql, destination.id, priority, owner, questions, until)
 }
 
 /// Returns the other resolutions that are bundled into `job`, whose owner is [`COUNTED_OWNER`].
@@ -208,7 +239,7 @@ fn admit_paid(
         && until > now
     {
         queue::release(sql, &[job.lease])?;
-        let held = destinations::hold_pages(sql, destination.id, priority, None, until)?;
+        let held = destinations::hold_pages(sql, destination.id, priority, None, None, until)?;
         if until > now + interval {
             // Their alerts must not wait that long for the next recipient.
             for alert in alerts_of(sql, &held)? {
@@ -221,7 +252,7 @@ fn admit_paid(
     sent.push(now);
     destinations::set_paid_pages(sql, destination.id, &sent)?;
     let owner = job.owner.as_deref();
-    destinations::hold_pages(sql, destination.id, priority, owner, now + interval).map(Some)
+    gather_pages(sql, destination, job, priority, owner, now + interval).map(Some)
 }
 
 /// Returns `true` if a page, or one that would be bundled into it, has waited for [`MAX_WAIT`].

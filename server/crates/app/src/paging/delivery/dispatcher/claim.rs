@@ -568,6 +568,7 @@ fn withhold(mut notification: OutboundMessage) -> OutboundMessage {
     if let OutboundKind::Alert(alert) = &mut notification.kind {
         alert.key = alert.id.to_string();
         alert.by = None;
+        alert.question = None;
     }
     OutboundMessage {
         message_id: None,
@@ -598,6 +599,7 @@ fn to_notification(
             count: notice.count,
             by: notice.by,
             is_early: notice.is_early,
+            question: notice.question,
             ack_token,
             bundled: Vec::new(),
             emergency: None,

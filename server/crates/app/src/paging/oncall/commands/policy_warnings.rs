@@ -154,6 +154,7 @@ fn describe_successor(
         Recipient::OnCall(name) => format!("whoever is on call in rotation {name}"),
         Recipient::NextOnCall(name) => format!("the backup in rotation {name}"),
         Recipient::Target(_) => "an outside target".to_owned(),
+        Recipient::Addressee => "the person who is asked".to_owned(),
     });
     let recipients = Vec::from_iter(recipients).join(" and ");
     let condition = match policy.filter.min_priority() {

@@ -1,0 +1,156 @@
+//! Questions: alerts with choices, which only an answer or a withdrawal ends.
+//!
+//! No header makes a question or an answer. They reach [`transition`](super::transition) as a
+//! [`QuestionStep`], which only the hub's own code can attach to a message. The asker holds a lease,
+//! so that nobody is asked on behalf of a script that has gone.
+
+use super::commands::AlertChange;
+use super::db::{self, Alert};
+use super::responders::ack_denial;
+use super::transition::reloader;
+use crate::context::{Result, Server, SqlResult};
+use crate::paging::hub_message::{HubMessage, alert_item};
+use crate::publish::submission::PublishFuture;
+use hubbub_broker::{Login, TurnContext};
+use hubbub_net::logging::audit::Actor;
+use hubbub_shared::Timestamp;
+use hubbub_shared::message::alert::{self as header, AlertState};
+use hubbub_shared::message::{Headers, ItemBuf};
+use hubbub_shared::names::{HUB_SENDER, display_name, quote};
+use hubbub_shared::protocol::access::Permission;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::QUESTION_LEASE;
+use hubbub_shared::protocol::question::QuestionInfo;
+use hubbub_store::Sql;
+use serde::{Deserialize, Serialize};
+
+/// The stored part of an alert that makes it a question.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Question {
+    #[serde(flatten)]
+    pub info: QuestionInfo,
+    /// The [`credential_of`] the asker.
+    pub asker: String,
+    /// When the asker was last known to wait.
+    #[serde(rename = "renewed_ms")]
+    pub renewed_at: Timestamp,
+}
+
+impl Question {
+    /// Returns when the question is withdrawn, unless its asker renews it. Nobody could do that
+    /// before the hub was `available_since`.
+    pub(super) fn ends_at(&self, available_since: Timestamp) -> Timestamp {
+        let lease_end = self.renewed_at.max(available_since) + QUESTION_LEASE;
+        self.info.expires_at.min(lease_end)
+    }
+}
+
+/// What a message does to a question.
+#[derive(Clone)]
+pub(crate) enum QuestionStep {
+    /// Opens an alert as this question.
+    Ask(Question),
+    /// Resolves the question with this choice.
+    Answer(String),
+}
+
+/// Identifies the credential with which `actor` has logged in.
+pub(super) fn credential_of(actor: &Actor) -> String {
+    format!("{} {}", actor.principal.namespace(), actor.credential)
+}
+
+/// Returns the words which report how a resolved alert has ended, if it is a question.
+pub(super) fn describe_end(alert: &Alert) -> Option<String> {
+    let by = alert.resolved_by.as_deref()?;
+    let person = (by != HUB_SENDER).then(|| display_name(by));
+    Some(alert.question.as_ref()?.info.describe_end(person))
+}
+
+/// Returns why a publisher's message with these `headers` may not change `alert`, if it may not.
+pub(crate) fn change_denial(alert: &Alert, headers: &Headers<'_>) -> Option<ProtocolError> {
+    let is_report = AlertState::from_headers(headers.as_json()) == Some(AlertState::Open)
+        || headers.get(header::MEMBERS).is_some();
+    let message = "this key belongs to a question, whose text cannot change";
+    (alert.question.is_some() && is_report).then(|| ProtocolError::bad_argument(message))
+}
+
+/// Returns the message with which the hub withdraws a question, if `is_due` holds for it then.
+pub(super) fn withdrawal(
+    alert: &Alert,
+    is_due: impl Fn(&Question, Timestamp) -> bool + Send + Sync + 'static,
+) -> HubMessage {
+    let reload = reloader(alert);
+    HubMessage::new(&alert.channel, resolution(alert), move |sql| {
+        let now = hubbub_store::now(sql)?;
+        let unresolved = reload(sql)?.filter(Alert::is_unresolved);
+        let question = unresolved.and_then(|alert| alert.question);
+        Ok(question.is_some_and(|question| is_due(&question, now)))
+    })
+}
+
+/// Returns a message that resolves `alert`. Its transaction supplies the text.
+fn resolution(alert: &Alert) -> ItemBuf<'static> {
+    let mut item = alert_item(AlertState::Resolved, String::new());
+    item.headers.set(header::KEY, &alert.key);
+    item
+}
+
+impl Server {
+    /// Returns why `actor`, who has this `login`, may not answer `alert`, or `None` if they may.
+    pub(super) fn answer_denial(
+        &self,
+        sql: &mut dyn Sql,
+        login: Option<&Login>,
+        actor: &Actor,
+        alert: &Alert,
+    ) -> SqlResult<Option<ProtocolError>> {
+        let access = &self.access;
+        let account = login.and_then(Login::account);
+        let asker = alert.question.as_ref().map(|question| &question.asker);
+        let reason = if !access.may(login, Permission::Read, &alert.channel) {
+            "you may not read this question"
+        } else if access.is_restricted(login) || account.is_some_and(|name| self.is_program(name)) {
+            "only a person can answer a question"
+        } else if access.has_accounts() && asker == Some(&credential_of(actor)) {
+            "this login has asked the question; answer in the web client or on your phone"
+        } else {
+            return ack_denial(sql, access, login, alert);
+        };
+        Ok(Some(ProtocolError::new(Code::NotAllowed, reason)))
+    }
+
+    /// Publishes the answer of somebody who [may give it](Server::answer_denial). The future
+    /// resolves to `None` if the question has ended.
+    ///
+    /// # Errors
+    /// `bad-argument` unless `alert` is a question with this `choice`.
+    pub(super) fn answer(
+        &self,
+        alert: &Alert,
+        choice: &str,
+        change: AlertChange,
+        turn: &mut TurnContext,
+    ) -> Result<PublishFuture> {
+        let Some(Question { info, .. }) = &alert.question else {
+            return Err(ProtocolError::bad_argument("this alert is not a question"));
+        };
+        let Some(choice) = info.find_choice(choice) else {
+            let choices = info.choices.join(", ");
+            let message = format!("{} is not one of the choices: {choices}", quote(choice));
+            return Err(ProtocolError::bad_argument(message));
+        };
+
+        let id = alert.id;
+        let mut message = HubMessage::new(&alert.channel, resolution(alert), move |sql| {
+            let now = hubbub_store::now(sql)?;
+            let unresolved = db::get(sql, id)?.filter(Alert::is_unresolved);
+            let question = unresolved.and_then(|alert| alert.question);
+            Ok(question.is_some_and(|question| now < question.info.expires_at))
+        });
+        message.from = change.from;
+        message.author.tenant = Some(change.tenant);
+        message.author.actor = Some(change.by);
+        message.author.question = Some(QuestionStep::Answer(choice.to_owned()));
+        self.publish_hub_message(message, turn)
+    }
+}
