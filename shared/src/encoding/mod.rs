@@ -6,6 +6,7 @@
 
 pub mod escape;
 pub mod json;
+pub mod lenient;
 pub mod lossy;
 mod payload;
 mod publish_prefix;

@@ -3,6 +3,7 @@
 //! [`ItemBuf`] can own its contents and is used for storage and queues. [`Item`] borrows them, for
 //! fan-out and history.
 
+pub mod actions;
 pub mod alert;
 pub mod amendment;
 mod counter;
@@ -12,6 +13,7 @@ pub mod headers;
 pub mod id;
 pub mod mentions;
 pub mod notification;
+pub mod update;
 
 pub use encode::push_batch;
 pub use headers::{BASE64, Headers, ONLY_BASE64};

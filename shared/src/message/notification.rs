@@ -59,8 +59,7 @@ pub struct Notification<'a> {
     pub is_markdown: bool,
     /// `attachment`: the attached file.
     pub attachment: Option<Attachment>,
-    /// `sequence`: an id chosen by the publisher. The notification replaces any earlier one with
-    /// the same id.
+    /// `sequence`: the key by which the message [replaces](super::update) an earlier one.
     pub sequence: Option<Cow<'a, str>>,
 }
 
@@ -200,6 +199,13 @@ pub fn parse_priority(text: &str) -> Option<u8> {
         None if is_named("urgent") => Some(5),
         None => text.parse().ok().filter(|number| (1..=5).contains(number)),
     }
+}
+
+/// Returns `true` for `1`, `yes`, `true` and `on`, ignoring case.
+pub fn is_truthy(text: &str) -> bool {
+    ["1", "yes", "true", "on"]
+        .iter()
+        .any(|truthy| text.eq_ignore_ascii_case(truthy))
 }
 
 fn parse_tags(text: &str) -> Vec<String> {

@@ -21,6 +21,9 @@ pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
 /// The durable system channel of the alerts that the hub opens about itself.
 pub const HUB_ALERTS: &str = "$sys.alerts";
 
+/// The prefix of generated client names.
+pub const ANONYMOUS_PREFIX: &str = "anon-";
+
 /// The sender of the hub's own messages. It is not a valid name for a client or an account.
 pub const HUB_SENDER: &str = "$hub";
 

@@ -29,7 +29,7 @@ pub use channel::manager::{ChannelManager, ChannelPolicy, RestoredChannel, Subsc
 pub use channel::metadata::{Metadata, MetadataCache};
 pub use channel::{Channel, UnsavedState};
 pub use client::admission::Admission;
-pub use client::manager::{ANONYMOUS_PREFIX, ClientManager, random_name};
+pub use client::manager::{ClientManager, random_name};
 pub use client::pending::{Concurrency, PendingCommand};
 pub use client::reply::{CommandResult, HttpReply};
 pub use client::{
@@ -42,6 +42,7 @@ pub use history::clock_monitor::ClockMonitor;
 pub use history::{
     ActivityIndex, Backlog, CachedRecord, History, HistoryLimits, ReadStart, RecordBuffer,
 };
+pub use hubbub_shared::names::ANONYMOUS_PREFIX;
 pub use hubbub_shared::principal::{AccountId, Credential, Principal};
 pub use message::{
     AcceptedBatch, Audience, CommitInfo, Delivered, DeliveryScope, Item, MessageBatch,

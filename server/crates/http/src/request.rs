@@ -6,6 +6,7 @@ use hubbub_app::decode_words;
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy::{self, Charset};
 use hubbub_shared::message::alert;
+pub(crate) use hubbub_shared::message::notification::is_truthy;
 use hubbub_shared::zone::ClientZone;
 use hyper::header::HeaderValue;
 use hyper::http::request::Parts;
@@ -300,13 +301,6 @@ pub(crate) fn json_tree_bytes(body: &[u8]) -> usize {
         _ => 0,
     };
     body.iter().map(cost).sum()
-}
-
-/// Returns `true` for `1`, `yes`, `true` and `on`, ignoring case.
-pub(crate) fn is_truthy(text: &str) -> bool {
-    ["1", "yes", "true", "on"]
-        .iter()
-        .any(|truthy| text.eq_ignore_ascii_case(truthy))
 }
 
 /// Returns the trimmed value of a header, if it is valid UTF-8.

@@ -8,6 +8,7 @@ use crate::outbox::stream::Stream;
 use crate::time::{Now, seconds};
 use dashmap::DashMap;
 use dashmap::mapref::entry::Entry;
+use hubbub_shared::names::ANONYMOUS_PREFIX;
 use hubbub_shared::names::{ClientName, fold_case};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MAX_CLOSED_CLIENTS;
@@ -22,9 +23,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// Maximum number of subscriptions listed in the record of a closed connection. Bounds the memory
 /// used by these records.
 const MAX_CLOSED_CHANNELS: usize = 16;
-
-/// The prefix of generated client names.
-pub const ANONYMOUS_PREFIX: &str = "anon-";
 
 /// Generates a name for a client that has not chosen one. The name may already be in use.
 pub fn random_name() -> Option<ClientName> {

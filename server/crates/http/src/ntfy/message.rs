@@ -9,25 +9,13 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::{MessageRef, Payload, json};
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{Action, Attachment, Notification};
+use hubbub_shared::message::update::control_event;
 use hubbub_shared::message::{BASE64, Headers};
 use hubbub_shared::names::direct::TOPIC_CHANNEL_PREFIX;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-
-/// The header that marks a message as a control event, which deletes or clears an earlier
-/// notification.
-pub(crate) const EVENT: &str = "event";
-
-/// Returns `message_delete` or `message_clear` if the headers mark a control event. Other values of
-/// [`EVENT`] are application-defined.
-pub(crate) fn control_event(headers: &Headers<'_>) -> Option<&'static str> {
-    let event = headers.get(EVENT)?;
-    ["message_delete", "message_clear"]
-        .into_iter()
-        .find(|name| *name == event)
-}
 
 /// A message or other stream event in ntfy's format.
 #[derive(Serialize, JsonSchema)]

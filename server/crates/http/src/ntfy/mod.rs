@@ -1,7 +1,7 @@
 //! The ntfy-compatible HTTP API: publishing, message streams and account endpoints.
 
 pub(crate) mod account;
-pub(crate) mod actions;
+pub(crate) mod buttons;
 mod filter;
 pub(crate) mod json;
 pub(crate) mod message;

@@ -1,8 +1,8 @@
 //! Parses ntfy publish requests, whose fields may come from HTTP headers, the query string or a
 //! JSON body.
 
+use super::json;
 use super::template::{self, FieldValues, RenderJob};
-use super::{actions, json, message};
 use crate::body::MAX_TEXT;
 use crate::error::HttpError;
 use crate::request::{HttpRequest, check_json_size, is_truthy};
@@ -12,7 +12,7 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::{lossy, tree};
 use hubbub_shared::message::alert::{self, AlertState};
 use hubbub_shared::message::notification::{self, Attachment, MAX_TITLE_BYTES, shorten};
-use hubbub_shared::message::{BASE64, Headers};
+use hubbub_shared::message::{BASE64, Headers, actions, update};
 use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use serde_json::Value;
 use std::borrow::Cow;
@@ -523,7 +523,7 @@ pub(crate) fn control_message(
 ) -> Result<Publication<'static>, HttpError> {
     let sequence_id = check_sequence_id(sequence_id)?;
     let mut headers = Headers::default();
-    headers.set(message::EVENT, event);
+    headers.set(update::EVENT, event);
     headers.set("sequence", sequence_id);
     let text = match event {
         "message_delete" => format!("deleted {sequence_id}"),

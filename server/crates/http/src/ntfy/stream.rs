@@ -7,7 +7,7 @@
 //! the stored messages.
 
 use super::filter::{FilterHandle, matches_filter};
-use super::message::{JsonEvent, control_event, push_message};
+use super::message::{JsonEvent, push_message};
 use crate::error::HttpError;
 use crate::request::HttpRequest;
 use hubbub_app::replay;
@@ -23,6 +23,7 @@ use hubbub_net::websocket::{self, WsDecoded};
 use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::{MessageRef, Outgoing, Payload};
 use hubbub_shared::message::id::{LENGTH, MessageId};
+use hubbub_shared::message::update::control_event;
 use hubbub_shared::message::{Headers, Seq};
 use hubbub_shared::names::Pattern;
 use hubbub_shared::names::direct::is_private_topic;

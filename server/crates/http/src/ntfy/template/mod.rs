@@ -10,9 +10,10 @@ mod regex;
 mod sandbox;
 pub(crate) mod webhooks;
 
-use super::{actions, json};
+use super::json;
 use crate::error::HttpError;
 use crate::request::{check_json_size, form_pairs, is_truthy};
+use hubbub_shared::message::actions;
 use sandbox::Sandbox;
 use std::collections::BTreeMap;
 

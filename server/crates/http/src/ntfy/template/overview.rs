@@ -1,7 +1,7 @@
 //! What a group of Alertmanager's or Grafana's alerts has in common: a name, labels and links.
 
 use super::webhooks::{is_resolved, members, text};
-use crate::ntfy::actions::{Buttons, is_link};
+use crate::ntfy::buttons::{Buttons, is_link};
 use hubbub_shared::message::notification::shorten;
 use serde_json::Value;
 use std::collections::BTreeSet;

@@ -4,7 +4,7 @@
 use super::FieldValues;
 use super::alert_group::{OMITTED_RESOLVED, parse_time, priority};
 use super::overview::{Overview, group_name};
-use crate::ntfy::actions::is_link;
+use crate::ntfy::buttons::is_link;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
 use serde_json::Value;

@@ -2,23 +2,15 @@
 //!
 //! `view, Open door, https://door/; http, Close, https://door/close, method=PUT`
 
-use super::json;
-use crate::request::is_truthy;
-use hubbub_shared::message::notification::{Action, MAX_ACTIONS, is_url, shorten};
-use serde_json::{Map, Value, json};
+use super::notification::{Action, MAX_ACTIONS, is_truthy};
+use crate::encoding::lenient;
+use serde_json::{Map, Value};
+use uuid::Uuid;
 
 /// The keys of the short form, besides `headers.NAME` and `extras.NAME`.
 const KEYS: [&str; 9] = [
     "action", "label", "clear", "url", "method", "body", "intent", "value", "id",
 ];
-
-/// The maximum length in bytes of a link from a webhook. A longer one would crowd out the text.
-pub(crate) const MAX_URL_BYTES: usize = 2048;
-/// The maximum length in bytes of a webhook's buttons. With its link and tags, they must fit into
-/// the 4 KiB of headers that an alert stores.
-const MAX_BUTTONS_BYTES: usize = 1200;
-/// The maximum length in bytes of a button's label, as in Discord.
-const MAX_LABEL_BYTES: usize = 80;
 
 /// What programs and templates write in place of a URL that they do not have.
 const MISSING_URLS: [&str; 8] = [
@@ -37,75 +29,20 @@ type Fields = Map<String, Value>;
 
 /// The valid actions of a message.
 #[derive(Debug)]
-pub(crate) struct Parsed {
+pub struct Parsed {
+    /// The buttons, each with an ID.
     pub actions: Vec<Action>,
     /// Whether a button was left out, because it has nothing to open, request or copy.
     pub has_omission: bool,
 }
 
-/// The `view` actions for the links of a webhook.
-#[derive(Debug, Default, Clone)]
-pub(crate) struct Buttons(Vec<Value>);
-
-impl Buttons {
-    /// Reads the result of [`Buttons::to_header`].
-    pub(crate) fn from_header(header: &str) -> Self {
-        let list = json::parse(header.as_bytes()).and_then(serde_json::from_value);
-        Buttons(list.unwrap_or_default())
-    }
-
-    /// Adds a button, unless one opens `url` already. Returns `false` if there is no room for it, or
-    /// if `url` is not a [link](is_link).
-    pub(crate) fn add(&mut self, label: &str, url: &str) -> bool {
-        if self.0.iter().any(|button| button["url"] == url) {
-            return true;
-        }
-        if !is_link(url)
-            || self.0.len() == MAX_ACTIONS
-            || self.to_header().len() + url.len() > MAX_BUTTONS_BYTES
-        {
-            return false;
-        }
-        let id = (self.0.len() + 1).to_string();
-        let label = shorten(
-            if label.is_empty() { "Open" } else { label },
-            MAX_LABEL_BYTES,
-        );
-        self.0
-            .push(json!({"id": id, "action": "view", "label": label, "url": url}));
-        true
-    }
-
-    /// Returns the label of the first button, or `""` if there is none.
-    pub(crate) fn first_label(&self) -> &str {
-        self.0
-            .first()
-            .and_then(|it| it["label"].as_str())
-            .unwrap_or_default()
-    }
-
-    /// Returns the value of the `actions` header, or `""` if there are no buttons.
-    pub(crate) fn to_header(&self) -> String {
-        if self.0.is_empty() {
-            return String::new();
-        }
-        json!(self.0).to_string()
-    }
-}
-
-/// Returns `true` for an HTTP or HTTPS URL of at most [`MAX_URL_BYTES`].
-pub(crate) fn is_link(url: &str) -> bool {
-    let is_web = url.starts_with("http://") || url.starts_with("https://");
-    is_web && url.len() <= MAX_URL_BYTES && is_url(url) && !is_missing(url)
-}
-
 /// Returns `true` if `text` is blank, or a placeholder such as `null`.
-pub(crate) fn is_missing(text: &str) -> bool {
+pub fn is_missing(text: &str) -> bool {
     MISSING_URLS.contains(&text.trim())
 }
 
 /// Parses and normalizes a list of actions. The error is a message for the client.
-pub(crate) fn parse(text: &str) -> Result<Parsed, String> {
+pub fn parse(text: &str) -> Result<Parsed, String> {
     let mut list = if text.trim_start().starts_with('[') {
         from_json(text)?
     } else {
@@ -143,13 +80,7 @@ fn normalize(mut fields: Fields) -> Result<Action, String> {
     if let Some(Value::String(method)) = fields.get_mut("method") {
         method.make_ascii_uppercase();
     }
-    let random_id = || {
-        std::iter::repeat_with(fastrand::alphanumeric)
-            .take(10)
-            .collect::<String>()
-            .into()
-    };
-    fields.entry("id").or_insert_with(random_id);
+    fields.entry("id").or_insert_with(|| random_id().into());
 
     let action: Action = serde_json::from_value(fields.into())
         .map_err(|error| format!("invalid action: {error}"))?;
@@ -159,13 +90,21 @@ fn normalize(mut fields: Fields) -> Result<Action, String> {
     Ok(action)
 }
 
+/// Returns an ID of ten characters, like ntfy's. They are the end of a UUID, which is random.
+fn random_id() -> String {
+    let mut digits = Uuid::now_v7().simple().to_string();
+    digits.split_off(digits.len() - 10)
+}
+
 fn from_json(text: &str) -> Result<Vec<Fields>, String> {
-    let list: Vec<Value> = json::parse(text.as_bytes())
+    let list: Vec<Value> = lenient::parse(text.as_bytes())
         .and_then(serde_json::from_value)
         .map_err(|error| format!("actions must be a JSON array: {error}"))?;
     let present = list.into_iter().filter(|action| !action.is_null());
     present
-        .map(|action| json::members(action).ok_or_else(|| "an action must be an object".to_owned()))
+        .map(|action| {
+            lenient::members(action).ok_or_else(|| "an action must be an object".to_owned())
+        })
         .collect()
 }
 
