@@ -39,6 +39,7 @@ mod storms;
 mod teams;
 mod timeline;
 mod unusable;
+mod updates;
 mod urgency;
 mod weeks;
 mod wills;

@@ -26,8 +26,8 @@ simulate!(
     unconfirmed_text_message_is_no_lost_page,
 );
 
-const HUB: &str = "https://hub.example.org";
-const HOOK: &str = "hook";
+pub(super) const HUB: &str = "https://hub.example.org";
+pub(super) const HOOK: &str = "hook";
 const PUSHES: &str = "1/messages.json";
 const BOT: &str = "bot12:secret/sendMessage";
 const TEXTS: &str = "2010-04-01/Accounts/AC1/Messages.json";
@@ -249,7 +249,7 @@ fn respond(path: &str, status: u16, body: &str) {
 }
 
 /// Returns the path at which the upstream server wakes the only iPhone.
-fn wake_up_path(world: &World) -> String {
+pub(super) fn wake_up_path(world: &World) -> String {
     let targets = world.sql("SELECT target FROM destination WHERE target LIKE 'ntfy:%'");
     let topic = targets[0].split(':').nth(1).unwrap();
     let hash = Sha256::digest(format!("{HUB}/{topic}"));

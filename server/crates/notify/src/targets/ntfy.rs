@@ -12,6 +12,7 @@ use crate::keys::sha256_hex;
 use crate::sender::SendAttempt;
 use crate::{Invalid, OutboundMessage, Providers, SendOutcome, Sender, ServiceQuota, Verdict};
 use hubbub_shared::message::notification::{Action, ActionKind, MAX_ACTIONS, Notification};
+use hubbub_shared::message::update::{EVENT, control_event};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::direct::is_private_topic;
 use serde_json::{Value, json};
@@ -103,6 +104,16 @@ impl Sender {
         notification: &OutboundMessage,
     ) -> Result<ItemBuf<'static>, Invalid> {
         self.check_may_send()?;
+        if notification.alert().is_none()
+            && let Some(event) = control_event(&notification.message.headers)
+        {
+            let mut headers = Headers::default();
+            headers.append(TOPIC_HEADER, topic);
+            headers.append(EVENT, event);
+            headers.append("sequence", &sequence_id(notification).unwrap_or_default());
+            return Ok(ItemBuf::text("", headers));
+        }
+
         let hub_url = self.hub_url();
         let reachable = notification.with_reachable_attachment(hub_url);
         let notification = reachable.as_ref().unwrap_or(notification);

@@ -301,6 +301,10 @@ fn options(notification: &OutboundMessage, hub_url: &str) -> Value {
         options["requireInteraction"] = json!(true);
         options["renotify"] = json!(true);
     }
+    // Only the updates that notify are pushed, and a replacement is silent by default.
+    if notification.alert().is_none() && notification.header("sequence").is_some() {
+        options["renotify"] = json!(true);
+    }
     if notification.is_silent() {
         options["silent"] = json!(true);
     }

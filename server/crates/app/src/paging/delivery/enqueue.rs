@@ -6,6 +6,7 @@ use super::db::destinations::DestinationId;
 use super::destination::{Destination, Purpose};
 use super::job::{self, DeliveryJob, EncodedDelivery, JobSubject};
 use super::table::DeliveryTable;
+use super::updates::{Updates, set_topic_key};
 use super::wakeups::Wakeups;
 use crate::chat::db::mailboxes;
 use crate::queues::job::Envelope;
@@ -16,6 +17,7 @@ use hubbub_notify::displayed_headers;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::{Payload, PayloadBuf};
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, TYPED, shorten};
+use hubbub_shared::message::update::{control_event, has_key};
 use hubbub_shared::message::{Headers, ItemBuf, alert, mentions};
 use hubbub_shared::names::direct::{is_notices_channel, other_participant};
 use hubbub_shared::names::{HUB_SENDER, fold_case, is_system_channel};
@@ -123,6 +125,7 @@ pub(crate) fn enqueue_messages(
     let followers = Vec::from_iter(followers.iter().map(|it| (*it, it.min_priority(channel))));
     // Mentions are collapsed separately from the other messages.
     let mut batches = BTreeMap::<(DestinationId, bool), Vec<PendingDelivery<'_>>>::new();
+    let mut updates = Updates::new(&table, channel);
     for (envelope, item) in messages {
         let Some(priority) = routed_priority(item) else {
             continue;
@@ -134,7 +137,8 @@ pub(crate) fn enqueue_messages(
         } else {
             mentioned_contacts(&table, access, channel, &names, now)
         };
-        let is_typed = Headers::trusted(item.headers).get(TYPED).is_some();
+        let headers = Headers::trusted(item.headers);
+        let is_typed = headers.get(TYPED).is_some();
         let author = is_typed.then(|| fold_case(&envelope.from));
         let followers = followers
             .iter()
@@ -142,18 +146,20 @@ pub(crate) fn enqueue_messages(
                 priority >= *min_priority && it.person() != author.as_deref()
             })
             .map(|(it, _)| it);
-        let recipients = (routes.iter().map(|it| (it, JobSubject::Message)))
-            .chain(mentioned.iter().map(|it| (it, JobSubject::Mention)))
-            .chain(followers.map(|it| (it, JobSubject::Message)));
+        let mut recipients: Vec<_> = (routes.iter().map(|it| (*it, JobSubject::Message)))
+            .chain(mentioned.iter().map(|it| (*it, JobSubject::Mention)))
+            .chain(followers.map(|it| (*it, JobSubject::Message)))
+            .collect();
 
         let mut addresses = HashSet::new();
+        recipients.retain(|&(destination, _)| {
+            destination.accepts(priority, now)
+                && can_carry(destination, item)
+                && addresses.insert(&destination.definition.fingerprint)
+        });
+        updates.apply(transaction, envelope, item, &mut recipients)?;
+
         for (destination, subject) in recipients {
-            if !destination.accepts(priority, now)
-                || !can_carry(destination, item)
-                || !addresses.insert(&destination.definition.fingerprint)
-            {
-                continue;
-            }
             let key = (destination.id, matches!(subject, JobSubject::Mention));
             let delivery = DeliveryJob {
                 message: envelope.clone(),
@@ -161,9 +167,13 @@ pub(crate) fn enqueue_messages(
                 subject,
                 more: 0,
             };
+            let mut item = fit(item, destination);
+            if destination.target.private_topic().is_some() && has_key(&headers) {
+                set_topic_key(&mut item, envelope.id);
+            }
             let pending = PendingDelivery {
                 delivery,
-                item: fit(item, destination),
+                item,
                 priority,
             };
             let batch = batches.entry(key).or_default();
@@ -182,7 +192,7 @@ pub(crate) fn enqueue_messages(
             .collect();
         write(transaction, destination, &jobs, wakeups)?;
     }
-    Ok(())
+    updates.finish(transaction, wakeups)
 }
 
 /// Enqueues the deliveries of a direct message, on all of the recipient's contact methods but
@@ -392,16 +402,13 @@ pub(super) fn mentioned_contacts<'a>(
 /// iOS app.
 fn can_carry(destination: &Destination, item: &Item<'_>) -> bool {
     let headers = Headers::trusted(item.headers);
-    let is_removal = matches!(
-        headers.get("event").as_deref(),
-        Some("message_delete" | "message_clear")
-    );
+    let is_removal = control_event(&headers).is_some();
     destination.is_for_program()
         || !(is_removal || destination.target.needs_channel() && headers.is_base64())
 }
 
 /// Shortens a message for a target that people read.
-fn fit<'a>(item: &Item<'a>, destination: &Destination) -> ItemBuf<'a> {
+pub(super) fn fit<'a>(item: &Item<'a>, destination: &Destination) -> ItemBuf<'a> {
     if destination.is_for_program() {
         return item.to_borrowed_message();
     }

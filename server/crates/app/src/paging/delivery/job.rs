@@ -43,6 +43,8 @@ pub(crate) enum JobSubject {
     Message,
     Mention,
     Direct,
+    /// Replaces or removes, without a sound, the notification of this message in a private topic.
+    Update(MessageId),
     /// A [`SecurityNotice`](super::SecurityNotice).
     Security,
     /// A test of a contact method before a hand-over.

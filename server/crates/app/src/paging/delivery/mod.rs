@@ -21,6 +21,7 @@ pub(crate) mod security;
 mod send;
 mod table;
 pub(crate) mod topics;
+mod updates;
 pub(crate) mod wakeups;
 
 pub use super::alerts::responders::{Skip, ack_denial, respond_permission};
@@ -45,7 +46,7 @@ use hubbub_net::supervisor;
 use hubbub_net::writer::SocketWriter;
 use hubbub_notify::{Context, OutboundMessage, SendOutcome, Sender, SenderConfig, VapidKey};
 use hubbub_shared::duration::DAY;
-use hubbub_shared::message::mentions;
+use hubbub_shared::message::{Headers, mentions, update};
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PAID_NOTICES_PER_DAY;
@@ -206,8 +207,11 @@ impl DeliveryService {
             return 0;
         };
 
-        let is_sent = |item| {
-            enqueue::routed_priority(item).is_some_and(|priority| priority >= summary.min_priority)
+        // An update of any priority may replace a notification.
+        let is_sent = |item: &Item<'_>| {
+            enqueue::routed_priority(item).is_some_and(|priority| {
+                priority >= summary.min_priority || update::has_key(&Headers::trusted(item.headers))
+            })
         };
         if summary.targets > 0 && items.iter().any(is_sent) {
             return summary.targets.into();

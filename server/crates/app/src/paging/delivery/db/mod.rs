@@ -2,3 +2,4 @@
 
 pub mod destinations;
 pub(crate) mod providers;
+pub(crate) mod series;

@@ -19,7 +19,9 @@ use crate::paging::oncall::hand_over;
 use hubbub_auth::digest;
 use hubbub_notify::{OutboundKind, OutboundMessage, SEND_TIMEOUT, ServiceQuota};
 use hubbub_shared::message::alert::AlertState;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
+use hubbub_shared::message::update::control_event;
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{HUB_SENDER, overlap};
 use hubbub_shared::protocol::conversation::NotifyLevel;
@@ -197,10 +199,17 @@ fn check_jobs(
         }
 
         let priority = job::priority(&message.headers);
-        let decision = match check_conversation(recorder, destination, job, &delivery, priority)? {
-            Decision::Send => decide(recorder, destination, job, &delivery, &message)?,
-            decision => decision,
+        let mut decision = match control_event(&message.headers) {
+            Some(_) => Decision::Send,
+            None => check_conversation(recorder, destination, job, &delivery, priority)?,
         };
+        if let Decision::Send = decision {
+            decision = decide(recorder, destination, job, &delivery, &message)?;
+        }
+        if let (Decision::Send, JobSubject::Update(replaced)) = (&decision, &delivery.subject) {
+            decision = pace_update(recorder, destination, *replaced, &buckets)?;
+            attempt.skips_wake_up = true;
+        }
         match decision {
             Decision::Send => {}
             Decision::Postpone(delay) => {
@@ -301,7 +310,7 @@ fn check_conversation(
     let deciding = exact.map_or(&containing[..], |index| &containing[index..=index]);
     let mut levels = deciding.iter().map(|conversation| conversation.notify);
     let is_wanted = match delivery.subject {
-        JobSubject::Mention | JobSubject::Direct => {
+        JobSubject::Mention | JobSubject::Direct | JobSubject::Update(_) => {
             deciding.is_empty() || levels.any(|level| level != NotifyLevel::Muted)
         }
         JobSubject::Message if priority >= URGENT_PRIORITY => {
@@ -354,9 +363,10 @@ fn decide(
         return Ok(decide_security_notice(recorder, destination, job, priority));
     }
     let silenced_until = channel.and_then(|channel| table.silenced_until(channel, now));
-    // Neither silences nor quiet hours hold a follow-up.
+    // Neither silences nor quiet hours hold a follow-up or a silent update.
     let held_until = match follow_up {
         Some(_) => None,
+        None if matches!(delivery.subject, JobSubject::Update(_)) => None,
         None => silenced_until.max(destination.filter.quiet_until(priority, now)),
     };
 
@@ -402,6 +412,28 @@ fn decide(
     }
 
     Ok(held_until.map_or(Decision::Send, |until| hold(until, now)))
+}
+
+/// Makes a silent update wait for a token, and for the notification of the message that it `replaces`.
+fn pace_update(
+    recorder: &mut Recorder<'_>,
+    destination: &Destination,
+    replaces: MessageId,
+    buckets: &Buckets,
+) -> Result<Decision, Error> {
+    let earlier = queue::get(
+        recorder.sql,
+        destination.id,
+        &job::message_job_key(replaces),
+    )?;
+    // The first attempt publishes to the topic, and later ones only wake the app.
+    if let Some(earlier) = earlier.filter(|earlier| earlier.attempts == 0) {
+        return Ok(hold(earlier.due_at.add_ms(1), recorder.now));
+    }
+    Ok(match buckets.update_delay(recorder.now) {
+        Duration::ZERO => Decision::Send,
+        delay => Decision::Postpone(delay),
+    })
 }
 
 fn hold(until: Timestamp, now: Timestamp) -> Decision {
@@ -587,7 +619,7 @@ fn to_notification(
     let channel = delivery.source(job).map(str::to_owned);
     let is_stored = job.channel.is_some();
     let kind = match delivery.subject {
-        JobSubject::Message => OutboundKind::Message,
+        JobSubject::Message | JobSubject::Update(_) => OutboundKind::Message,
         JobSubject::Mention => OutboundKind::Mention,
         JobSubject::Direct | JobSubject::Security => OutboundKind::Direct,
         JobSubject::Test => OutboundKind::Test,

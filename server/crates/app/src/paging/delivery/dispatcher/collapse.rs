@@ -2,7 +2,7 @@
 //!
 //! Each destination from a person has four token buckets: for ordinary channel traffic, for urgent
 //! messages, for direct messages and mentions, and for security notices. A flood of one kind cannot
-//! swallow another.
+//! swallow another. A fifth paces silent updates, which wait instead of being collapsed.
 
 use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};
@@ -20,10 +20,14 @@ const RATE: Rate = Rate {
 };
 /// The maximum number of jobs that one transaction examines per destination.
 const MAX_JOBS: usize = 256;
+/// The number of notifications of one destination whose silent updates may wait. Older ones are dropped.
+const MAX_WAITING_UPDATES: usize = 64;
+/// The index of the bucket for silent updates.
+const UPDATES: usize = 4;
 
 /// The token buckets of one destination.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Buckets([TokenBucket<Timestamp>; 4]);
+pub(super) struct Buckets([TokenBucket<Timestamp>; 5]);
 
 impl Buckets {
     /// Takes a token for the first attempt of a delivery.
@@ -31,6 +35,11 @@ impl Buckets {
         if let Some(index) = bucket_index(subject, priority) {
             self.0[index].take(RATE, now);
         }
+    }
+
+    /// Returns how long a silent update must wait for its token.
+    pub(super) fn update_delay(&self, now: Timestamp) -> Duration {
+        self.0[UPDATES].time_until_token(RATE, now)
     }
 
     /// Returns `true` if the buckets are the same as new ones.
@@ -49,7 +58,7 @@ impl Buckets {
         now: Timestamp,
     ) -> Result<bool, Error> {
         let jobs = queue::list_unattempted(sql, destination, MAX_JOBS)?;
-        let mut fresh: [Vec<(&Job, DeliveryJob)>; 4] = Default::default();
+        let mut fresh: [Vec<(&Job, DeliveryJob)>; 5] = Default::default();
         for job in &jobs {
             if let Ok((delivery, message)) = envelope::decode::<DeliveryJob>(job)
                 && let Some(index) = bucket_index(&delivery.subject, priority(&message.headers))
@@ -58,7 +67,14 @@ impl Buckets {
             }
         }
 
-        let mut merged = 0;
+        let mut updates = Vec::from_iter(fresh[UPDATES].drain(..).map(|(job, _)| job.lease));
+        updates.sort();
+        updates.truncate(updates.len().saturating_sub(MAX_WAITING_UPDATES));
+        if !updates.is_empty() {
+            queue::ack(sql, &updates)?;
+        }
+
+        let mut merged = updates.len();
         for (bucket, mut fresh) in self.0.into_iter().zip(fresh) {
             let tokens = RATE.burst.saturating_sub(bucket.used(RATE, now)) as usize;
             if fresh.len() <= tokens {
@@ -81,6 +97,7 @@ fn bucket_index(subject: &JobSubject, priority: u8) -> Option<usize> {
         JobSubject::Message => Some(0),
         JobSubject::Mention | JobSubject::Direct => Some(1),
         JobSubject::Security => Some(3),
+        JobSubject::Update(_) => Some(UPDATES),
         JobSubject::Test | JobSubject::Alert(_) => None,
     }
 }
