@@ -412,11 +412,33 @@ test("notification replaces or deletes its predecessor", () => {
   const { model, conversation, receive } = setUp("ops");
   const headers = { sequence: "backup" };
   receive(message(1, { headers }), message(2), message(3, { headers }));
-  // The counts include replaced messages, as the hub's do.
-  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2", "text 3"], 3]);
+  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2", "text 3"], 2]);
   model.addPage(conversation, [message(1, { headers })], {});
   receive(message(4, { headers: { ...headers, event: "message_delete" } }));
-  assert.deepEqual(contents(conversation), ["text 2"]);
+  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2"], 1]);
+  // The hub counts all four.
+  recount(conversation, { read: id(0), last: id(4), unread: 4, mentions: 0 });
+  assert.equal(conversation.unreadCount, 1);
+
+  receive(message(5, { headers: { ...headers, event: "finished" } }));
+  assert.deepEqual(contents(conversation), ["text 2", "text 5"]);
+});
+
+test("update notifies at a higher priority or after a pause", () => {
+  const { conversation, receive } = setUp("ops");
+  const updates = [
+    [0, "4", true],
+    [14, "4", false],
+    [28, "3", false],
+    [29, "4", true],
+    [44, "4", true],
+  ];
+  for (const [index, [minute, priority, notifies]] of updates.entries()) {
+    const at = new Date(NOW + minute * 60_000).toISOString();
+    receive(message(index + 1, { at, headers: { sequence: "backup", priority } }));
+    assert.equal(!conversation.items.at(-1).isUpdate, notifies, `minute ${minute}`);
+  }
+  assert.equal(conversation.unreadCount, 1);
 });
 
 test("oldest items are evicted beyond limit", () => {

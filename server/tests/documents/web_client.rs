@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::check_file;
-use hubbub_shared::message::{mentions, notification};
+use hubbub_shared::message::{mentions, notification, update};
 use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Encodings, Semantics};
 use hubbub_shared::protocol::conversation::ConversationChange;
 use hubbub_shared::protocol::error::ProtocolError;
@@ -77,6 +77,7 @@ fn constants_are_up_to_date() {
         "MAX_CONDITIONS": limits::MAX_CONDITIONS,
         "MAX_DISPLAY_NAME_CHARS": limits::MAX_DISPLAY_NAME_CHARS,
         "MAX_JSON_DEPTH": limits::MAX_JSON_DEPTH,
+        "MAX_KEY_BYTES": update::MAX_KEY_BYTES,
         "MAX_MEMBER_SILENCE_S": limits::MAX_MEMBER_SILENCE.as_secs(),
         "MAX_MENTIONS": mentions::MAX_MENTIONS,
         "MAX_MENTION_SEARCH_BYTES": mentions::MAX_SEARCH_BYTES,
@@ -86,6 +87,7 @@ fn constants_are_up_to_date() {
         "MONTH_S": duration::MONTH_S,
         "READ_ONLY_COMMANDS": Vec::from_iter(read_only.map(|spec| spec.name)),
         "RECOVERABLE_GAPS": Notice::RECOVERABLE_GAPS,
+        "RENOTIFY_AFTER_S": update::RENOTIFY_AFTER.as_secs(),
         "TEAM_HISTORY_BYTES": limits::TEAM_HISTORY_BYTES,
         "UNSAVED": ProtocolError::UNSAVED,
         "YEAR_S": duration::YEAR_S,

@@ -26,6 +26,7 @@ import {
   NOTICES_KEY,
   nameOf,
 } from "./names.js";
+import { notifiesAgain } from "./notifications.js";
 import { discardStored, find, insert, messagesOf, remove, setRange, trim } from "./timeline.js";
 import { countMessage, mentions, notePriority, recount, uncountReplaced } from "./unread.js";
 
@@ -47,6 +48,7 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {number} [seq]
  * @property {string} [delivery] The ID that acknowledges a work queue job.
  * @property {boolean} [quiet] Whether it is a notice from the hub that must not ring.
+ * @property {boolean} [isUpdate] Whether it has replaced a message, and does not notify again.
  * @property {boolean} [isPending] Whether this is a local echo that the hub has not acknowledged.
  */
 /**
@@ -101,8 +103,8 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {boolean} isMuted Derived from `notify`.
  * @property {Map<string, string>} latestIdBySequence The ID of the newest message in each
  *   notification sequence (a series of messages that replace each other).
- * @property {Map<string, Pick<Message, "isMention">>} replaced By ID, the unread messages that a
- *   later one about the same alert has replaced. The hub counts them, but they are not displayed.
+ * @property {Map<string, Pick<Message, "isMention" | "isStored">>} replaced By ID, the unread
+ *   messages that a later one has replaced. The hub counts them, but they are not displayed.
  * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
  *   replays the missed messages.
  * @property {Hole["notice"]} [gapNotice] The latest notice about missed messages.
@@ -371,10 +373,10 @@ export class Conversations {
     conversation.newestId = maxId(conversation.newestId, toHubId(id));
 
     if (message.isOwn) this.#removeEchoOf(conversation, message);
-    const isNew = !find(conversation, id);
+    const isNew = !find(conversation, id) && !conversation.replaced.has(id);
+    if (isNew) countMessage(conversation, message);
     const isDisplayed = this.#addMessage(conversation, message);
     trim(conversation, "oldest", maxSizeOf(conversation));
-    if (isNew) countMessage(conversation, message);
     return isNew && isDisplayed ? message : null;
   }
 
@@ -775,7 +777,7 @@ export class Conversations {
   }
 
   /**
-   * Removes the sender's earlier notification with the same sequence ID, or anyone's earlier
+   * Removes the sender's earlier notification with the same key, or anyone's earlier
    * message about the same alert. Returns whether the new message should be displayed.
    * @param {Conversation} conversation
    * @param {Message} message
@@ -790,10 +792,12 @@ export class Conversations {
       : `${channel} ${scope} ${headers.sequence}`;
     const previousId = latestIdBySequence.get(sequenceKey) ?? "";
     const replaced = previousId > id ? message : find(conversation, previousId);
-    if (headers.alert?.id && previousId !== id && replaced?.type === "message") {
-      if (conversation.replaced.size > MAX_TABLE_ENTRIES) conversation.replaced.clear();
+    if (conversation.replaced.size > MAX_TABLE_ENTRIES) conversation.replaced.clear();
+    if (previousId !== id && replaced?.type === "message") {
       uncountReplaced(conversation, replaced);
+      message.isUpdate = !headers.alert && !notifiesAgain(message, replaced);
     }
+    if (headers.isRemoval) uncountReplaced(conversation, message);
     if (previousId > id) return false;
     if (latestIdBySequence.size > MAX_TABLE_ENTRIES) latestIdBySequence.clear();
     latestIdBySequence.set(sequenceKey, id);

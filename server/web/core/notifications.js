@@ -4,6 +4,19 @@
 /** @import { Message } from "./conversations.js" */
 /** @import { AlertInfo } from "./protocol.js" */
 
+import { RENOTIFY_AFTER_S } from "../lib/constants.js";
+
+/**
+ * Whether a message notifies, although the one that it replaces already has. The hub applies the
+ * same rule, in shared/src/message/update.rs.
+ * @param {DeepReadonly<Message>} message
+ * @param {DeepReadonly<Message>} replaced
+ */
+export const notifiesAgain = (message, replaced) =>
+  message.headers.priority > replaced.headers.priority ||
+  (message.isMention && !replaced.isMention) ||
+  Date.parse(message.at) - Date.parse(replaced.at) >= RENOTIFY_AFTER_S * 1000;
+
 /**
  * Whether a message must not ring: a heartbeat ping, a quiet notice from the hub, or any alert
  * message that opens nothing.

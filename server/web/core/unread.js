@@ -110,14 +110,14 @@ export function countMessage(conversation, message) {
 }
 
 /**
- * Stops counting a message that a later one about the same alert has replaced.
+ * Stops counting a message that a later one has replaced.
  * @param {Conversation} conversation
  * @param {Message} message
  */
 export function uncountReplaced(conversation, message) {
   const { replaced, lastReadId } = conversation;
   if (message.id <= lastReadId || replaced.has(message.id)) return;
-  replaced.set(message.id, { isMention: message.isMention });
+  replaced.set(message.id, { isMention: message.isMention, isStored: message.isStored });
   if (isCountable(conversation, message)) adjust(conversation, message, -1);
 }
 
@@ -141,7 +141,8 @@ export function recount(conversation, counts) {
   }
 
   for (const [id, message] of conversation.replaced) {
-    if (hasCounted && id > read && id <= last) adjust(conversation, message, -1);
+    const isCounted = hasCounted && message.isStored && id > read && id <= last;
+    if (isCounted) adjust(conversation, message, -1);
     else if (id <= marker) conversation.replaced.delete(id);
   }
   for (const message of messagesOf(conversation, hasCounted ? read : marker)) {

@@ -3,7 +3,7 @@
 // The hub forwards payloads and headers unchecked. `sanitize` converts them to bounded values of
 // known types before they enter the store, and drops invalid headers.
 
-import { MAX_JSON_DEPTH, MAX_TITLE_BYTES } from "./constants.js";
+import { MAX_JSON_DEPTH, MAX_KEY_BYTES, MAX_TITLE_BYTES } from "./constants.js";
 import { formatBytes } from "./format.js";
 import { singleLine, truncate } from "./text.js";
 
@@ -18,9 +18,9 @@ import { singleLine, truncate } from "./text.js";
  * @property {string | null} image The payload as a `data:` URL, if it is a raster image.
  * @property {Action[]} actions
  * @property {boolean} isMarkdown
- * @property {string} sequence The ntfy sequence ID. A later message with this ID replaces this one.
+ * @property {string} sequence The key. A later message with it replaces this one.
  * @property {boolean} isRemoval Whether the message deletes the earlier message with the same
- *   sequence ID. A removal is not displayed.
+ *   key. A removal is not displayed.
  * @property {boolean} isEdited
  * @property {string} deletedBy Who deleted the message, if only its tombstone remains.
  * @property {AlertHeader | null} alert
@@ -61,7 +61,6 @@ const MAX_TAGS = 40;
 const MAX_TAG_LENGTH = 128;
 const MAX_LABEL_LENGTH = 64;
 const MAX_FILE_NAME_LENGTH = 255;
-const MAX_SEQUENCE_LENGTH = 256;
 const MAX_URL_LENGTH = 4096;
 /** Matches ntfy's limit. */
 const MAX_ACTIONS = 3;
@@ -203,6 +202,10 @@ function parseAction(action) {
 }
 
 /** @param {string} text */
+const isKey = (text) =>
+  text.trim() !== "" && new TextEncoder().encode(text).length <= MAX_KEY_BYTES;
+
+/** @param {string} text */
 const countOrZero = (text) => (/^\d{1,15}$/.test(text) ? Number(text) : 0);
 
 /**
@@ -284,8 +287,8 @@ export function sanitize({ from = "", data, headers }) {
         ? actions.slice(0, MAX_ACTIONS).flatMap((action) => parseAction(action) ?? [])
         : [],
       isMarkdown: header("content-type").startsWith("text/markdown"),
-      sequence: header("sequence").length <= MAX_SEQUENCE_LENGTH ? header("sequence") : "",
-      isRemoval: Boolean(header("event")) && !alert && !deletedBy,
+      sequence: isKey(header("sequence")) ? header("sequence") : "",
+      isRemoval: /^message_(delete|clear)$/.test(header("event")) && !alert && !deletedBy,
       isEdited: Boolean(header("edited")),
       deletedBy,
       alert,

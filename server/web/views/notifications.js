@@ -279,6 +279,8 @@ export function installNotifications({ state, actions, on }) {
       body: lines.filter(Boolean).join("\n"),
       tag,
       requireInteraction: Boolean(headers.alert),
+      // Only the updates that notify get here, and a replacement is silent by default.
+      renotify: Boolean(headers.sequence) && !headers.alert,
       icon: uploadedPicture(headers.icon),
       image: uploadedPicture(headers.attachment?.isImage ? headers.attachment.url : null),
     };

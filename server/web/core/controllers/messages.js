@@ -92,7 +92,7 @@ export class MessageController {
 
     if (conversation === store.state.current) store.emit("message", message);
     if (isCopy || isViewing || conversation.isPreview || notify === "muted") return;
-    if (message.id <= lastReadId || isSilent(message)) return;
+    if (message.id <= lastReadId || message.isUpdate || isSilent(message)) return;
     const { alert, priority } = message.headers;
     if (notify === "all" || message.isMention || alert || priority >= Priority.HIGH) {
       store.emit("alert", key, message);
