@@ -4,6 +4,7 @@
 //! such text or treat the options that follow it as more text.
 
 use crate::channel_args::Syntax;
+use crate::commands::messaging::key::reject_private_key;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Arg, ArgAction, Command, ValueHint};
 use hubbub_console::exit::Failure;
@@ -14,12 +15,11 @@ use std::ffi::{OsStr, OsString};
 
 /// What to do in place of the options of ntfy's and mosquitto's publishers that `hubbub` lacks.
 #[rustfmt::skip]
-const ALTERNATIVES: [(&[&str], &str); 7] = [
+const ALTERNATIVES: [(&[&str], &str); 6] = [
     (&["-u", "-P", "-k", "--user", "--username"], "run hubbub login first, or pass --token"),
     (&["-e", "--email", "--mail"], "to mail a channel's messages, run hubbub route add CHANNEL mailto:ADDRESS"),
     (&["--wait-cmd", "--wait-pid"], "let the shell wait, as in COMMAND; hubbub pub CHANNEL \"exit code $?\""),
-    (&["-A", "--actions"], "for buttons, publish over HTTP with the header Actions"),
-    (&["-S", "--sequence-id"], "use --header sequence=ID"),
+    (&["-S", "--sequence-id"], "use --key"),
     (&["-l", "--stdin-line"], "to publish each line of standard input, use - as the text"),
     (&["-r", "--retain"], "only an MQTT client can retain a value"),
 ];
@@ -38,13 +38,16 @@ pub(crate) fn free_text() -> impl TypedValueParser<Value = String> {
 /// argument with `allow_hyphen_values`.
 ///
 /// # Errors
-/// Fails if a word before the text, or after a quoted one, looks like an option, but is not one.
+/// Fails if a word before the text, or after a quoted one, looks like an option, but is not one. Also
+/// fails if `--key` is followed by a private key, which would become part of a message.
 pub(crate) fn reorder(
     root: &Command,
     args: impl IntoIterator<Item = OsString>,
 ) -> Result<Vec<OsString>, Failure> {
     let options = build_with(root, None);
-    let mut args = Vec::from_iter(args).into_iter();
+    let args = Vec::from_iter(args);
+    reject_private_key(&args)?;
+    let mut args = args.into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();
 
     // The words that are not options name the subcommand, such as `pub` or `set welcome`.

@@ -114,13 +114,13 @@ pub struct Globals {
     /// Private key (PEM) for --cert [default: the --cert file]
     #[arg(
         long,
-        env = "HUBBUB_KEY",
+        env = "HUBBUB_CERT_KEY",
         global = true,
         value_name = "FILE",
         hide_short_help = true
     )]
     #[arg(hide_env_values = true)]
-    pub key: Option<PathBuf>,
+    pub cert_key: Option<PathBuf>,
 }
 
 /// The action to take when the connection is lost.
@@ -183,8 +183,14 @@ impl Globals {
                 Ok(pem) => Ok(pem.into_bytes()),
                 Err(error) => Err(Failure::usage(error.to_string())),
             };
-            let key = self.key.as_ref().unwrap_or(certificate);
-            options = options.client_certificate(&read(certificate)?, &read(key)?)?;
+            let key = read(self.cert_key.as_ref().unwrap_or(certificate))?;
+            if self.cert_key.is_none() && !has_private_key(&key) {
+                return Err(Failure::usage(
+                    "the file of --cert has no private key; pass that with --cert-key or \
+                     HUBBUB_CERT_KEY",
+                ));
+            }
+            options = options.client_certificate(&read(certificate)?, &key)?;
         }
         if let Some(token) = self.login_token()? {
             options = options.token(token);
@@ -495,6 +501,11 @@ pub fn with_default_port(addr: &str, default: u16) -> String {
 /// Relative paths in the environment are ignored, as the specification requires.
 pub fn default_data_dir() -> Option<PathBuf> {
     Some(host::data_home()?.join("hubbub"))
+}
+
+/// Returns `true` if `pem` has a private key of any type (RFC 7468).
+pub fn has_private_key(pem: &[u8]) -> bool {
+    String::from_utf8_lossy(pem).contains("PRIVATE KEY-----")
 }
 
 /// Returns the directory for state that persists between invocations.

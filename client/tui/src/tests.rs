@@ -59,7 +59,7 @@ impl TestSession {
             token: None,
             fingerprint: None,
             cert: None,
-            key: None,
+            cert_key: None,
         };
         let client = globals.connect(OnDisconnect::Reconnect).await.unwrap();
         TestSession(ChatSession::new(client, &globals, mode, Style::PLAIN))

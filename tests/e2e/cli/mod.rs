@@ -21,6 +21,7 @@ mod schedules;
 mod serve;
 mod shutdown;
 mod subscribe;
+mod updates;
 mod usage;
 
 use hubbub_tests::exit::{

@@ -92,15 +92,7 @@ fn schedules_show_their_keys() {
     let hub = Hub::start();
     hubbub(
         &hub,
-        [
-            "pub",
-            "ops",
-            "overdue",
-            "--in",
-            "1h",
-            "--schedule-key",
-            "backup",
-        ],
+        ["pub", "ops", "overdue", "--in", "1h", "--key", "backup"],
     )
     .ok();
     assert!(hubbub(&hub, ["schedules"]).ok().contains(" backup "));

@@ -131,16 +131,11 @@ fn check_schedules_are_published_once(cluster: &Cluster) {
 #[test]
 fn cli_replaces_and_cancels_by_key() {
     let hub = Hub::start();
-    for text in ["first", "second"] {
-        hubbub(
-            &hub,
-            ["pub", "ops", text, "--in", "1h", "--schedule-key", "backup"],
-        )
-        .ok();
+    for (text, option) in [("first", "--schedule-key"), ("second", "--key")] {
+        hubbub(&hub, ["pub", "ops", text, "--in", "1h", option, "backup"]).ok();
     }
     assert_eq!(list_schedules(&mut hub.operator(), "data"), ["second"]);
     let canceled = hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]);
     assert!(canceled.ok().starts_with("canceled "), "{canceled:?}");
     assert!(list_schedules(&mut hub.operator(), "data").is_empty());
-    hubbub(&hub, ["pub", "ops", "x", "--schedule-key", "backup"]).failed(2);
 }

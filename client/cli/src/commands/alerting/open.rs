@@ -16,7 +16,6 @@ use hubbub_console::units::parse_timeout;
 use hubbub_shared::clock;
 use hubbub_shared::message::notification::shorten;
 use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// Open an alert: a message that stays open until it is resolved
@@ -45,8 +44,8 @@ pub(crate) struct AlertArgs {
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     message: Option<String>,
     /// Identify the alert within its channel by this key [default: a hash of the title and TEXT]
-    #[arg(long = "key", value_name = "KEY")]
-    alert_key: Option<String>,
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
     /// Wait until somebody acknowledges or resolves the alert, and print only their name; exit with
     /// 4 after this time
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
@@ -58,11 +57,6 @@ pub(crate) struct AlertArgs {
     /// Print nothing on success, except for warnings
     #[arg(long, short = 'q')]
     quiet: bool,
-    /// Private key (PEM) for --cert; other commands call this option --key
-    // Having the ID of the global `--key` renames that option here, and clap passes the value on.
-    #[arg(id = "key", long = "cert-key", value_name = "FILE")]
-    #[arg(hide_short_help = true)]
-    _cert_key: Option<PathBuf>,
     // Must come last: its help heading applies to all later fields.
     #[command(flatten)]
     notification: NotificationArgs,
@@ -72,6 +66,7 @@ pub(crate) struct AlertArgs {
 pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Failure> {
     args.text.extend(args.message.take());
     reject_action_as_channel(&args.channel)?;
+    args.notification.add_to(&mut args.headers)?;
     let text = if args.text.is_empty() || args.text == ["-"] {
         read_alert_text()?
     } else {
@@ -84,10 +79,10 @@ pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Fa
         RetryingConnection::open_with(globals, |options| as_author(globals, options)).await?;
     let client = connection.client.clone();
     let mut alert = client.alert(&args.channel, &text);
-    if let Some(key) = &args.alert_key {
+    if let Some(key) = &args.key {
         alert = alert.key(key);
     }
-    for (name, value) in args.headers.into_iter().chain(args.notification.headers()) {
+    for (name, value) in args.headers {
         alert = alert.header(&name, &value);
     }
     let reply = connection.drive(alert.open()).await?;

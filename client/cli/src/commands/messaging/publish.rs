@@ -7,8 +7,8 @@ use super::schedules::check_time;
 use crate::commands::messaging::attachment::{file_name, upload};
 use crate::commands::messaging::connection::RetryingConnection;
 use crate::commands::messaging::schedules::{self, ScheduleRequest};
-use crate::commands::messaging::stdin;
 use crate::commands::messaging::template::{self, TemplateContext};
+use crate::commands::messaging::{buttons, key, stdin};
 use crate::commands::runner::joined;
 use crate::text_args::free_text;
 use async_io::Timer;
@@ -24,6 +24,7 @@ use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
 use hubbub_console::{input, render};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::text::pluralize;
+use hubbub_shared::message::alert;
 use hubbub_shared::message::notification::{self, PRIORITIES};
 use serde::Serialize;
 use serde_json::json;
@@ -45,11 +46,13 @@ Examples:
   hubbub pub ops 'Build 512 failed'
   hubbub pub ops 'Disk is full' --title db1 --priority high --tag disk
   hubbub pub ops --header build=512 --json '{\"state\":\"failed\"}'
+  hubbub pub training --key run-7 'epoch 12 of 40'     (updates one message)
+  hubbub pub ops 'Build failed' --action 'view, Log, https://ci.example.org'
   hubbub pub door 'Motion detected' --file door.jpg
   hubbub pub -p 5 https://hub.example.org/ops 'Site is down'
   hubbub pub home/door open     (an MQTT topic: the channel home.door)
   hubbub pub ops standup --at 9:30
-  hubbub pub ops 'no backup' --in 25h --schedule-key backup     (reschedules)
+  hubbub pub ops 'no backup' --in 25h --key backup     (reschedules)
   hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
   tail -f app.log | hubbub -t 1d pub logs.app -     (retries for up to a day)
   git log -1 | hubbub pub commits     (all of standard input as one message)";
@@ -73,6 +76,10 @@ pub(crate) struct PubArgs {
     )]
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
     message: Option<String>,
+    /// Replace your earlier message with this key, which notifies again only at a higher priority or
+    /// after 15 minutes. With --at or --in, also replace the one that you have scheduled
+    #[arg(long, alias = "schedule-key", value_name = "KEY", value_parser = key::parse)]
+    key: Option<String>,
     /// Add a header (repeatable)
     #[arg(long = "header", short = 'H', value_name = "K=V")]
     #[arg(value_parser = free_text().try_map(|text| parse_header(&text)))]
@@ -114,10 +121,6 @@ pub(crate) struct PubArgs {
     #[arg(long = "in", alias = "delay", short_alias = 'D', value_name = "DURATION", value_parser = parse_delay)]
     #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
     after: Option<Duration>,
-    /// With --at or --in, tag the message with a key; it replaces any message that you scheduled in
-    /// this channel with the same key
-    #[arg(long, value_name = "KEY", requires = "later")]
-    schedule_key: Option<String>,
     /// Expand {{…}} placeholders in TEXT and header values
     #[arg(long)]
     template: bool,
@@ -179,6 +182,15 @@ pub(crate) struct NotificationArgs {
     #[arg(long, short_alias = 'U', value_name = "URL")]
     #[arg(value_parser = free_text().try_map(|text| parse_url(&text)))]
     click: Option<String>,
+    /// Add a button, such as 'view, LABEL, URL', 'http, LABEL, URL' or 'copy, LABEL, TEXT' (up to 3)
+    #[arg(
+        long = "action",
+        alias = "actions",
+        short_alias = 'A',
+        value_name = "BUTTON"
+    )]
+    #[arg(value_parser = free_text())]
+    actions: Vec<String>,
     /// URL of the notification icon
     #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
     icon: Option<String>,
@@ -188,9 +200,12 @@ pub(crate) struct NotificationArgs {
 }
 
 impl NotificationArgs {
-    /// Returns the names and values of the headers that the options set.
-    pub(crate) fn headers(&self) -> impl Iterator<Item = (String, String)> {
-        let headers = [
+    /// Adds the names and values of the headers that the options set to those of `--header`.
+    ///
+    /// # Errors
+    /// Fails if a button of either is invalid.
+    pub(crate) fn add_to(&self, headers: &mut Vec<(String, String)>) -> Result<(), Failure> {
+        let options = [
             ("title", self.title.clone()),
             ("priority", self.priority.clone()),
             (
@@ -204,9 +219,13 @@ impl NotificationArgs {
                 self.markdown.then(|| "text/markdown".to_owned()),
             ),
         ];
-        headers
-            .into_iter()
-            .filter_map(|(name, value)| Some((name.to_owned(), value?)))
+        for (name, value) in options {
+            headers.extend(value.map(|value| (name.to_owned(), value)));
+        }
+        for action in &self.actions {
+            headers.push(("actions".to_owned(), action.clone()));
+        }
+        buttons::normalize(headers)
     }
 }
 
@@ -237,7 +256,10 @@ pub(crate) fn parse_header(text: &str) -> Result<(String, String), String> {
 /// Runs `hubbub pub`.
 pub(crate) async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.text.extend(args.message.take());
-    args.headers.extend(args.notification.headers());
+    args.notification.add_to(&mut args.headers)?;
+    if let Some(key) = &args.key {
+        args.headers.push((alert::KEY.to_owned(), key.clone()));
+    }
     if let Some(url) = &args.attach {
         let name = args.filename.clone();
         let name = name.unwrap_or_else(|| notification::file_name(url));
@@ -311,7 +333,7 @@ async fn publish_or_schedule(globals: &Globals, args: &PubArgs, text: &str) -> R
         let content = args.content(text, 1);
         let request = ScheduleRequest {
             channel: &args.channel,
-            key: args.schedule_key.as_deref(),
+            key: args.key.as_deref(),
             at,
             data: message_payload(&content.text, globals.json)?,
             headers: content.headers.iter().cloned().collect(),
