@@ -8,6 +8,7 @@ mod alerts;
 mod format;
 mod full;
 mod history;
+mod job_control;
 mod local_commands;
 mod parser;
 mod piped;

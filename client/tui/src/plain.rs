@@ -5,6 +5,7 @@
 //! client as a slow consumer when the terminal or a command is slow.
 
 use crate::history::{HistoryFile, contains_secret};
+use crate::job_control::JobControl;
 use crate::parser::{InputMode, needs_password_prompt};
 use crate::session::{ChatOutcome, ChatSession, Execution, PendingOutcome, connect_interactive};
 use async_signal::{Signal, Signals};
@@ -17,7 +18,7 @@ use hubbub_console::prompt;
 use hubbub_console::style::Style;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
-use rustyline_async::{Readline, ReadlineError, ReadlineEvent, SharedWriter};
+use rustyline_async::{Readline, ReadlineEvent, SharedWriter};
 use std::collections::VecDeque;
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -47,6 +48,7 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
     let (mut history, saved_lines) = HistoryFile::open();
     let mut prompt = session.prompt();
     let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
+    let mut job_control = JobControl::watch().map_err(terminal_error)?;
     let greeting = format!(
         "* {} {}; /help for commands, Ctrl-D to quit",
         server.server, server.version
@@ -101,6 +103,10 @@ pub(crate) async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Fail
 
         futures::select_biased! {
             _ = signals.next() => break Exit::Success,
+            continued = job_control.continued().fuse() => {
+                continued.map_err(terminal_error)?;
+                readline.update_prompt(&prompt).map_err(terminal_error)?;
+            }
             event = readline.readline().fuse() => match event {
                 Ok(ReadlineEvent::Line(line)) => {
                     interrupted_at = None;
@@ -147,7 +153,7 @@ fn open_editor(prompt: &str, entries: Vec<String>) -> Result<(Readline, Printer)
     Ok((readline, Printer { writer }))
 }
 
-fn terminal_error(error: ReadlineError) -> Failure {
+fn terminal_error(error: impl std::error::Error) -> Failure {
     Failure::usage(format!("terminal error: {error}"))
 }
 

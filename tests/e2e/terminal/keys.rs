@@ -398,6 +398,57 @@ fn ctrl_z_suspends_and_fg_resumes() {
     shell.assert_restored();
 }
 
+#[test]
+fn enter_sends_after_a_stop_signal_and_fg() {
+    let hub = Hub::start();
+    let mut eve = hub.named(Encoding::Json, "eve");
+    eve.call("subscribe ops").ok();
+    for (options, signal) in [
+        ("", Signal::TSTP),
+        ("", Signal::STOP),
+        ("--plain", Signal::TSTP),
+    ] {
+        // Like an interactive shell, the script resets the terminal when its job stops.
+        let script = format!(
+            "set -m; \"$0\" --server \"$1\" --join ops {options}; stty sane; echo stopped; \
+             read -r line; fg >/dev/null"
+        );
+        let hubbub = hubbub_tests::process::binaries::hubbub();
+        let args = [
+            "-c".into(),
+            script.into(),
+            hubbub.into_os_string(),
+            hub.addr().to_string().into(),
+        ];
+        let shell = Terminal::builder()
+            .program("sh")
+            .args::<std::ffi::OsString>(args)
+            .start();
+        let mut send = |text: &str| {
+            wait::until("raw mode", || {
+                (!shell.local_flags().contains("ICANON")).then_some(())
+            });
+            shell.type_line(text);
+            assert_eq!(eve.event().get("data"), text, "{options}");
+        };
+        shell.wait_for_text("ops");
+        send("before");
+
+        let client = hubbub_tests::process::Process(child_of(shell.pid()));
+        client.signal(signal);
+        // The signal may interrupt a frame, which the screen does not show until it is complete.
+        wait::until("the shell to take over", || {
+            String::from_utf8_lossy(&shell.raw_output())
+                .contains("stopped")
+                .then_some(())
+        });
+        shell.type_line("");
+        send("after");
+        client.signal(Signal::TERM);
+        assert_eq!(shell.exit_code(), 0);
+    }
+}
+
 /// Returns the PID of the only child of `parent`.
 fn child_of(parent: u32) -> u32 {
     let children =

@@ -11,6 +11,7 @@ use super::model::saved_state::{SavedState, StateStore};
 use super::query::run_query;
 use super::screen::{self, Screen, ScreenOptions};
 use crate::history::{HistoryFile, contains_secret};
+use crate::job_control::JobControl;
 use crate::parser::Addressee;
 use crate::session::{ChatOutcome, ChatSession, Execution, connect_interactive};
 use crate::stream::StreamItem;
@@ -311,6 +312,7 @@ impl EventLoop {
     }
 
     async fn run(&mut self) -> io::Result<()> {
+        let mut job_control = JobControl::watch()?;
         let mut events = EventStream::new();
         let mut tick = Timer::interval(TICK_INTERVAL);
         loop {
@@ -329,6 +331,11 @@ impl EventLoop {
             };
             futures::select_biased! {
                 _ = self.signals.recv().fuse() => return Ok(()),
+                continued = job_control.continued().fuse() => {
+                    continued?;
+                    self.screen.resume()?;
+                    self.dirty = true;
+                }
                 event = events.next().fuse() => match event {
                     Some(event) => self.handle_terminal_event(event?),
                     None => return Ok(()),

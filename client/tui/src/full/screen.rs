@@ -132,6 +132,12 @@ impl Screen {
         let pid = rustix::process::getpid();
         rustix::process::kill_process(pid, rustix::process::Signal::TSTP)?;
         enter_full_screen(self.options)?;
+        self.resume()
+    }
+
+    /// Takes the screen back from the shell, which may have drawn on it and changed its modes.
+    pub(super) fn resume(&mut self) -> io::Result<()> {
+        enable_modes(self.options)?;
         self.title.clear();
         self.invalidate();
         Ok(())
@@ -147,12 +153,14 @@ impl Drop for Screen {
 fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
     enable_raw_mode()?;
     IN_RAW_MODE.store(true, Ordering::SeqCst);
-    enable_modes(options).inspect_err(|_| restore_terminal())
+    execute!(io::stdout(), Print(PUSH_TITLE))
+        .and_then(|()| enable_modes(options))
+        .inspect_err(|_| restore_terminal())
 }
 
 fn enable_modes(options: ScreenOptions) -> io::Result<()> {
     let mut out = io::stdout();
-    execute!(out, Print(PUSH_TITLE), EnterAlternateScreen)?;
+    execute!(out, EnterAlternateScreen)?;
     execute!(out, EnableBracketedPaste, EnableFocusChange)?;
     if options.mouse {
         execute!(out, EnableMouseCapture)?;
