@@ -118,8 +118,10 @@ impl App {
     fn push_live(&mut self, index: usize, message: Message) -> Option<Urgency> {
         let timestamp = parse_timestamp(&message.at);
         let message = self.prepare_message(index, message);
+        let updates = &self.conversations[index].updates;
         let urgency = match message.priority {
             _ if message.own => None,
+            _ if updates.is_silent(timestamp, &message) => Some(Urgency::Low),
             _ if message.important => Some(Urgency::Mention),
             _ if message.notifies == Some(false) => Some(Urgency::Low),
             ..DEFAULT_PRIORITY => Some(Urgency::Low),

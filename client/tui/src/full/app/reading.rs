@@ -197,7 +197,8 @@ impl App {
             let timestamp = parse_timestamp(&message.at);
             (timestamp, self.prepare_message(index, message))
         };
-        let messages = messages.into_iter().map(prepare).collect();
+        let messages: Vec<_> = messages.into_iter().map(prepare).collect();
+        let has_updates = messages.iter().any(|(_, message)| message.series.is_some());
         self.conversations[index].merge_page(page, messages, bounds);
         if bounds.expired {
             self.conversations[index].scrollback.mark_expired(self.now);
@@ -207,6 +208,10 @@ impl App {
             self.place_unread_separator(index);
             self.scroll_to(index, |entry| entry.message_id() > Some(after));
             self.conversations[index].undrawn = 0;
+        }
+        // A page of messages that replace each other may leave nothing to scroll through.
+        if has_updates && index == self.active_index {
+            self.prefetch(matches!(page, PageSpec::Latest | PageSpec::Before(_)));
         }
     }
 

@@ -5,6 +5,7 @@ use super::paging::Paging;
 use super::scroll_position::ScrollPosition;
 use super::scrollback::Scrollback;
 use super::unread::ReadState;
+use super::updates::Updates;
 use crate::full::input::draft::Draft;
 use crate::parser::Addressee;
 use hubbub_client::MessageId;
@@ -94,6 +95,7 @@ pub(crate) struct Conversation {
     /// mention.
     pub mentions: u64,
     pub read: ReadState,
+    pub updates: Updates,
     pub paging: Paging,
     pub sync: SyncState,
     pub notify: NotifyLevel,
@@ -248,9 +250,14 @@ impl Conversation {
     ) {
         self.read.newest = self.read.newest.max(message.id);
         self.retained_stale = true;
+        let is_displayed = self.supersede(timestamp, &message);
         if is_visible {
             self.read.marker = self.read.marker.max(message.id);
-        } else if self.is_unread(&message) {
+        }
+        if !is_displayed {
+            return;
+        }
+        if !is_visible && self.is_unread(&message) {
             message.unread = true;
             self.count_live(&message);
         }

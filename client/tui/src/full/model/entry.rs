@@ -8,6 +8,7 @@ use hubbub_shared::encoding::json as wire;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::message::alert::{AlertState, is_probe_reading};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use hubbub_shared::message::update::{control_event, series_name};
 use hubbub_shared::message::{Seq, TRANSIENT_SEQ};
 use hubbub_shared::names::display_name;
 use serde_json::value::{RawValue, to_raw_value};
@@ -89,6 +90,10 @@ pub(crate) struct ChatMessage {
     pub notifies: Option<bool>,
     /// The ID and the current state of the alert that the message is about.
     pub alert: Option<(u64, AlertState)>,
+    /// The [`series_name`] of a message that has a key.
+    pub series: Option<Box<str>>,
+    /// Whether it only removes the earlier message of its series.
+    pub is_removal: bool,
     /// The notification priority, from 1 to 5.
     pub priority: u8,
     /// The alert's label and the title, displayed before the payload.
@@ -200,6 +205,8 @@ impl ChatMessage {
             priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
             notifies: alerts::notifies(&message.headers),
             alert,
+            series: series_name(&message.channel, &message.from, &message.headers).map(Into::into),
+            is_removal: control_event(&message.headers).is_some() && deleted_by.is_none(),
             prefix: prefix.into(),
             suffix: suffix.into(),
             deleted: deleted_by.is_some(),

@@ -7,3 +7,4 @@ pub(crate) mod saved_state;
 pub(crate) mod scroll_position;
 pub(crate) mod scrollback;
 pub(crate) mod unread;
+pub(crate) mod updates;

@@ -121,7 +121,12 @@ impl Conversation {
             message.unread = self.read.marker.is_some() && self.is_unread(message);
             self.read.newest = self.read.newest.max(message.id);
         }
+        // With the newest first, no message is replaced after it has passed.
+        messages.sort_by_key(|(_, message)| std::cmp::Reverse(message.id));
+        messages.retain(|(timestamp, message)| self.supersede(*timestamp, message));
+        messages.reverse();
         self.scrollback.merge_history(messages, evict);
+        self.close_gaps();
     }
 
     /// Records that the page being loaded is unavailable. Scrolling toward it requests it again.

@@ -235,6 +235,15 @@ impl Scrollback {
         self.bytes += entry.size();
     }
 
+    /// Removes the message with the hub's id `id`. Returns the ID and the index that its entry had.
+    pub(crate) fn remove_message(&mut self, id: MessageId) -> Option<(u64, usize)> {
+        let has_id = |entry: &Entry| entry.message_id() == Some(id);
+        let index = self.entries.iter().rposition(has_id)?;
+        let entry = self.entries.remove(index)?;
+        self.bytes -= entry.size();
+        Some((entry.id, index))
+    }
+
     /// Removes the rows of command output for which `is_obsolete` returns `true`.
     pub(crate) fn remove_reply_rows(&mut self, is_obsolete: impl Fn(&str) -> bool) {
         for entry in &mut self.entries {

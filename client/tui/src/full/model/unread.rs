@@ -5,6 +5,7 @@
 
 use super::conversation::Conversation;
 use super::entry::{ChatMessage, id_after, id_before};
+use super::updates::Summary;
 use hubbub_client::MessageId;
 use hubbub_client::conversation::ConversationInfo;
 use std::collections::VecDeque;
@@ -63,17 +64,34 @@ impl Conversation {
         self.read.live.push_back((message.id, message.mention));
     }
 
+    /// Takes a message that is not displayed out of the counts, if it is in them.
+    pub(super) fn uncount(&mut self, message: &Summary) {
+        let read = &mut self.read;
+        let id = Some(message.id);
+        let live = read.live.iter().rposition(|(other, _)| *other == id);
+        let was_live = live.and_then(|index| read.live.remove(index)).is_some();
+        if was_live || message.is_counted && id > read.marker && id <= read.counted {
+            self.unread = self.unread.saturating_sub(1);
+            self.mentions = self.mentions.saturating_sub(u64::from(message.mention));
+        }
+    }
+
     /// Replaces the counts with those that the hub has computed for the marker `counted_from`.
     /// Returns `false`, and keeps the counts, if the marker has moved since.
     pub(crate) fn set_counts(&mut self, info: &ConversationInfo, counted_from: MessageId) -> bool {
         self.read.newest = self.read.newest.max(info.last);
-        let (unread, mentions) = if self.read.marker >= info.last {
+        let (mut unread, mut mentions) = if self.read.marker >= info.last {
             (0, 0)
         } else if self.read.marker == Some(counted_from) {
             (info.unread, info.mentions)
         } else {
             return false;
         };
+
+        for hidden in self.updates.counted(counted_from, info.last) {
+            unread = unread.saturating_sub(1);
+            mentions = mentions.saturating_sub(u64::from(hidden.mention));
+        }
 
         self.read.counted = info.last;
         self.forget_live(info.last.max(self.read.marker));

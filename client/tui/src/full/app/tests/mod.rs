@@ -7,6 +7,7 @@ mod direct;
 mod patterns;
 mod sync;
 mod typing;
+mod updates;
 
 use super::{App, HubQuery, LineResult, Mode, QueryResult, SessionIdentity, UiEffect};
 use crate::full::config::theme::Theme;

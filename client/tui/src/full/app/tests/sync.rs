@@ -72,7 +72,7 @@ fn answer_page(app: &mut App, request: PageRequest, seqs: std::ops::Range<u64>, 
     app.handle_query_result(QueryResult::History(request, messages, bounds));
 }
 
-fn app_with_account() -> App {
+pub(super) fn app_with_account() -> App {
     let mut app = new_app("");
     app.identity.account = Some("bob".into());
     app.set_has_feeds(true);
