@@ -766,10 +766,8 @@ mod tests {
         let cli = definition();
         let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
         for (path, command) in descendants(&cli, "hubbub") {
-            // These are the global `--key` and `--timeout` under other names.
-            let is_own = |argument: &&clap::Arg| {
-                !matches!(argument.get_long(), Some("cert-key" | "hub-timeout"))
-            };
+            // This is the global `--timeout` under another name.
+            let is_own = |argument: &&clap::Arg| argument.get_long() != Some("hub-timeout");
             for argument in command.get_arguments().filter(is_own) {
                 assert!(
                     !global_ids.contains(&argument.get_id().as_str()),
@@ -802,21 +800,6 @@ mod tests {
         ] {
             let cli = Cli::try_parse_from(line.split(' ')).expect(line);
             assert_eq!(cli.globals.timeout, expected.map(Duration::from_secs));
-        }
-    }
-
-    #[test]
-    fn alert_key_is_not_mistaken_for_certificate_key() {
-        for (line, expected) in [
-            ("hubbub alert --key db1 ops full", None),
-            ("hubbub --key a.pem alert --key db1 ops full", Some("a.pem")),
-            (
-                "hubbub alert --cert-key a.pem --key db1 ops full",
-                Some("a.pem"),
-            ),
-        ] {
-            let cli = parse_from(definition(), line.split(' ')).expect(line);
-            assert_eq!(cli.globals.key, expected.map(Into::into), "{line}");
         }
     }
 
