@@ -71,7 +71,7 @@ pub use client::alerts::{AlertBuilder, AlertFilter};
 pub use client::consumer::ConsumerConfig;
 pub use client::progress::Progress;
 pub use client::publish::PublishBuilder;
-pub use client::questions::Question;
+pub use client::questions::NewQuestion;
 pub use client::search::SearchBuilder;
 pub use client::service::{IncomingRequest, Requests};
 pub use client::since::Since;

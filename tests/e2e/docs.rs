@@ -243,6 +243,8 @@ fn curl_commands_for_scripts_outlast_a_restart() {
         let source = fs::read_to_string(&file).unwrap_or_default();
         for line in source.replace("\\\n", "").lines() {
             let is_command = line.contains("curl -") || line.contains("curl PING_URL");
+            // A question takes long, and its answer `no` must not be retried.
+            let is_command = is_command && !line.contains("/v1/ask/");
             if is_command && SIGNS.iter().any(|sign| line.contains(sign)) {
                 assert!(line.contains(CURL), "{}: {line}", file.display());
                 checked += 1;

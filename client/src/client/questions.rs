@@ -14,7 +14,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A question for [`Client::ask`].
 #[derive(Debug, Clone)]
-pub struct Question {
+pub struct NewQuestion {
     /// A channel, whose policy says who is asked, or `@NAME` for one person.
     pub recipient: String,
     /// What is asked.
@@ -33,7 +33,7 @@ impl Client {
     /// # Errors
     /// - [`Error::Rejected`] if the hub refuses the question, or nobody would be asked.
     /// - [`Error::Timeout`] or [`Error::Disconnected`] if the hub stays unavailable.
-    pub async fn ask(&self, question: &Question) -> Result<AlertReply, Error> {
+    pub async fn ask(&self, question: &NewQuestion) -> Result<AlertReply, Error> {
         let args = json!({
             "channel": question.recipient,
             "text": question.text,

@@ -362,7 +362,9 @@ impl SessionStream {
             // A change of a kind that this version does not know is ignored.
             Delivery::Message(message) if is_feed => {
                 let change = serde_json::from_str(message.data.get()).ok()?;
-                if let ConversationChange::Paged(page) = &change {
+                if let ConversationChange::Paged(page) = &change
+                    && page.choices.is_empty()
+                {
                     let mut paged = self.paged.borrow_mut();
                     paged.insert(page.alert_id);
                     paged.extend(&page.more_ids);

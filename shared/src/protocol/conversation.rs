@@ -138,7 +138,7 @@ pub struct PageEvent {
     pub channel: String,
     /// The key that identifies the alert within its channel.
     pub key: String,
-    /// The alert's title or else its text, in at most 300 bytes.
+    /// The alert's title or else its text, in at most 300 bytes. A question has both, in full.
     pub summary: String,
     /// The priority, from 1 to 5.
     pub priority: u8,

@@ -38,6 +38,8 @@ const SUBCOMMANDS: &[&str] = &[
     "alert",
     "ack",
     "alerts",
+    "ask",
+    "answer",
     "oncall",
     "contact",
     "rotation",

@@ -146,7 +146,9 @@ fn every_command_and_alias_is_recognized(encoding: Encoding) {
                 "retained" | "sessions" | "routes" => {
                     hub.operator().call(&format!("{word} ops")).ok();
                 }
-                "import" => assert_eq!(bob.call(word).code(), "bad-argument"),
+                "ask" | "await" | "answer" | "import" => {
+                    assert_eq!(bob.call(word).code(), "bad-argument")
+                }
                 "drain" | "shutdown" => assert_eq!(bob.call(word).code(), "not-allowed"),
                 "ack" | "nack" | "working" | "release" => {
                     assert_eq!(

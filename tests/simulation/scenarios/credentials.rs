@@ -127,6 +127,8 @@ const USES: &[(Level, &[&str])] = &[
             "policies",
             "oncall",
             "alert open ops x",
+            "ask",
+            "await",
             "alerts",
             "report",
             "silence ops off",
@@ -146,6 +148,7 @@ const USES: &[(Level, &[&str])] = &[
     (
         Level::Person,
         &[
+            "answer 1 yes",
             "profile",
             "private add none root",
             "routes",

@@ -21,6 +21,7 @@ import { Task } from "../requests.js";
 
 const MAX_SILENCES = 3;
 const MAX_REASON_LENGTH = 200;
+const MAX_QUESTION_LENGTH = 160;
 
 export class PagingBanners {
   #state;
@@ -58,7 +59,9 @@ export class PagingBanners {
     const acknowledge = () => this.#task.run(() => this.#delivery.respond("ack", shown));
     /** @param {string} choice */
     const answer = (choice) => () => this.#task.run(() => this.#delivery.answer(id, choice));
-    const responses = choices?.map((choice) => button(choice, answer(choice), "primary")) ?? [
+    // A longer question is answered on its page, which shows all of it.
+    const answers = summary.length > MAX_QUESTION_LENGTH ? [] : choices;
+    const responses = (choices && answers?.map((choice) => button(choice, answer(choice), "primary"))) ?? [
       button(alerts.length > 1 ? "Acknowledge all" : "Acknowledge", acknowledge, "primary"),
     ];
     const [lead, preposition] = choices ? ["You are asked", "in"] : ["You are paged", "for"];
@@ -76,7 +79,7 @@ export class PagingBanners {
           {},
           needsChannel ? `${lead} ${preposition} ${channelTitle(channel)}: ` : `${lead}: `,
         ),
-        h("a", { href: alertUrl(id) }, singleLine(summary)),
+        h("a", { href: alertUrl(id) }, singleLine(summary, choices && MAX_QUESTION_LENGTH)),
         more > 0 && h("a", { href: "/?alerts" }, `and ${pluralize(more, "more alert")}`),
       ),
       inline(...responses, dismiss),

@@ -71,6 +71,9 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
             ("", "reader writer admin")
         }
         "alert" => ("open team.paged fire", "writer admin"),
+        "ask" => ("", "writer admin"),
+        "await" => ("", "reader writer admin"),
+        "answer" => ("999 yes", "reader writer admin"),
         "silence" => ("team.paged 1h", "admin"),
         "monitor" => ("delete team.backup", "writer admin"),
         "request" => ("echo hi", "writer admin"),
@@ -160,6 +163,12 @@ fn every_command_enforces_permissions(encoding: Encoding) {
             };
             let reply = match spec.name {
                 "import" => client.call_json(json!({"op": "import", "messages": []})),
+                "ask" => client.call_json(
+                    json!({"op": "ask", "channel": "team.asked", "text": "Go?", "once": role}),
+                ),
+                "await" => {
+                    client.call_json(json!({"op": "await", "channel": "team.x", "key": "absent"}))
+                }
                 _ => client.call(format!("{} {example}", spec.name).trim()),
             };
             let is_denied = reply

@@ -83,6 +83,10 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
         let mut reply = client.call(line).raw_json()["ok"].clone();
         // A message includes its sender.
         reply["messages"].take();
+        // So does the one that has acknowledged an alert.
+        for alert in reply["alerts"].as_array_mut().into_iter().flatten() {
+            alert["acked_by"].take();
+        }
         reply.to_string().contains("bob")
     };
     for line in [
@@ -405,7 +409,7 @@ fn read_commands() -> impl Iterator<Item = String> {
 fn read_arguments(spec: &CommandSpec) -> &'static [&'static str] {
     match spec.name {
         _ if spec.required_access == RequiredAccess::Admin => &[],
-        "calendar" | "watch" => &[],
+        "calendar" | "watch" | "ask" | "await" | "answer" => &[],
         "publish" | "hello" | "create" | "delete" | "unsubscribe" | "ack" | "nack" | "working"
         | "group" | "msg" | "edit" | "redact" | "conversation" | "read" | "private"
         | "schedule" | "cancel" | "contact" | "rotation" | "alert" | "silence" | "monitor"

@@ -220,6 +220,18 @@ fn first_answer_counts_and_the_others_see_it(world: &World) {
         "Answered no by bob: Deploy 4.2? (deploys)"
     );
     assert_eq!(follow_up["sequence_id"], page["sequence_id"]);
+
+    // Only a prompt retry of the very same request gets that answer.
+    assert_eq!(
+        ask(&mut team.ci, "deploys", "Deploy 4.2?")["id"],
+        alert["id"]
+    );
+    let mut titled = request("deploys", "Deploy 4.2?");
+    titled["headers"] = json!({"title": "Shop"});
+    assert_eq!(team.ci.call_json(titled).json()["alert"]["state"], "open");
+    world.advance(2 * MINUTE);
+    let mut rerun = team.f.login(&team.ci_token);
+    assert_eq!(ask(&mut rerun, "deploys", "Deploy 4.2?")["state"], "open");
 }
 
 fn question_outlasts_an_outage_but_not_its_asker(world: &World) {
@@ -230,6 +242,11 @@ fn question_outlasts_an_outage_but_not_its_asker(world: &World) {
     world.suspend(10 * MINUTE);
     team.f = Fixture::start(world.hub());
     world.advance(20 * SECOND);
+    team.ci = team.f.login(&team.ci_token);
+    wait(&mut team.ci, &alert);
+    team.f.hub.freeze(42 * SECOND);
+    world.advance(50 * SECOND);
+    team.f.operator = team.f.hub.operator();
     team.ci = team.f.login(&team.ci_token);
     for _ in 0..10 {
         assert_eq!(wait(&mut team.ci, &alert)["alert"]["state"], "open");

@@ -263,11 +263,7 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
         .left("CHANNEL", |alert| &alert.channel)
         .left("KEY", |alert| &alert.key)
         .left("STATE", |alert| match alert.paging {
-            _ if let Some(question) = &alert.question => match &question.answer {
-                Some(answer) => format!("answered {answer}"),
-                None if alert.resolved_at.is_some() => "withdrawn".to_owned(),
-                None => format!("asks {}", question.choices.join("|")),
-            },
+            _ if let Some(state) = question_state(alert) => state,
             _ if alert.silenced_until.is_some() => format!("{},silenced", alert.state),
             None | Some(PagingStatus::Active) => alert.state.to_string(),
             Some(PagingStatus::Nobody) => format!("{},pages-nobody", alert.state),
@@ -289,6 +285,16 @@ async fn list(globals: &Globals, client: &Client, args: &ListArgs) -> Result<(),
             print_total(&list);
         }
         Ok(())
+    })
+}
+
+/// Returns the choices of a question, or how it has ended.
+fn question_state(alert: &AlertInfo) -> Option<String> {
+    let question = alert.question.as_ref()?;
+    Some(match &question.answer {
+        Some(answer) => format!("answered {answer}"),
+        None if alert.resolved_at.is_some() => "withdrawn".to_owned(),
+        None => format!("asks {}", question.choices.join("|")),
     })
 }
 
@@ -379,7 +385,10 @@ fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
         ("channel", Some(alert.channel.clone())),
         ("key", Some(alert.key.clone())),
         ("id", Some(alert.id.to_string())),
-        ("state", Some(alert.state.to_string())),
+        (
+            "state",
+            Some(question_state(alert).unwrap_or(alert.state.to_string())),
+        ),
         ("title", alert.title.clone()),
         ("text", Some(alert.text.clone())),
         (
@@ -391,6 +400,10 @@ fn details(alert: &AlertInfo) -> Vec<(&'static str, Option<String>)> {
         ("opened", Some(opened)),
         ("escalated", event(alert.escalated_at, &alert.escalated_by)),
         ("acked", event(alert.acked_at, &alert.acked_by)),
+        (
+            "expires",
+            time(alert.question.as_ref().map(|question| question.expires_at)),
+        ),
         ("reopens", time(alert.acked_until)),
         ("resolved", event(alert.resolved_at, &alert.resolved_by)),
         ("silenced by", alert.silenced_by.clone()),

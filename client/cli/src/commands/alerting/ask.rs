@@ -9,11 +9,11 @@ use crate::text_args::free_text;
 use async_io::Timer;
 use clap::Args;
 use futures::{FutureExt, select_biased};
-use hubbub_client::Question;
+use hubbub_client::NewQuestion;
 use hubbub_client::delivery::AlertReply;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::{Exit, Failure};
-use hubbub_console::output::{print_notice, print_result};
+use hubbub_console::output::{print_notice, print_result, print_warnings};
 use hubbub_console::units::parse_period;
 use hubbub_shared::Op;
 use hubbub_shared::encoding::escape::escape_text;
@@ -69,18 +69,21 @@ pub(crate) struct AnswerArgs {
 
 /// Runs `hubbub ask`.
 pub(crate) async fn ask(globals: &Globals, args: AskArgs) -> Result<(), Failure> {
-    let question = Question {
+    let mut headers = Vec::new();
+    args.notification.add_to(&mut headers)?;
+    let question = NewQuestion {
         recipient: args.channel,
         text: args.text.join(" "),
         choices: args.choices,
         wait: args.wait.unwrap_or(DEFAULT_QUESTION_TIME),
-        headers: args.notification.headers().collect(),
+        headers: headers.into_iter().collect(),
     };
     let mut connection =
         RetryingConnection::open_with(globals, |options| as_author(globals, options)).await?;
     let client = connection.client.clone();
     let mut interrupted = interruption()?;
     let asked = connection.drive(client.ask(&question)).await?;
+    print_warnings(&asked.feedback);
     let wait = duration_argument(question.wait);
     if std::io::stderr().is_terminal() {
         print_notice(&format!("{}, for up to {wait}", asked.feedback.summary));

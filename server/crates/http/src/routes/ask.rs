@@ -9,15 +9,20 @@ use crate::response::{self, JSON, Response, ResponseExt, TEXT};
 use crate::routes::commands::Arguments;
 use crate::session::HttpSession;
 use hubbub_broker::HttpReply;
-use hubbub_shared::Op;
+use hubbub_net::rt;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::delivery::AlertReply;
+use hubbub_shared::{Code, Op, ProtocolError, clock};
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
+use std::time::Duration;
 
 /// The parameters that become the question's headers.
 const HEADERS: [&str; 4] = ["title", "priority", "tags", "click"];
+
+/// The pause before the next attempt while the database is unavailable.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl HttpSession {
     /// Asks `recipient`, which is a channel or `@NAME`, the question in `body`.
@@ -27,11 +32,25 @@ impl HttpSession {
         request: &HttpRequest<'_>,
         body: &[u8],
     ) -> Result<Response, HttpError> {
-        let arguments = parse_arguments(recipient, request, body)?;
-        let mut reply = self.run_for_alert(Op::Ask, arguments).await?;
+        let arguments = parse_question(recipient, request, body)?;
+        let mut reply = self.run_for_alert(Op::Ask, arguments).await??;
+        let expires_at = reply
+            .alert
+            .question
+            .as_ref()
+            .map(|question| question.expires_at);
+        let deadline = clock::now() + expires_at.map_or_default(|at| at.since(clock::timestamp()));
         while reply.alert.resolved_at.is_none() {
-            let arguments = json!({ "channel": reply.alert.channel, "key": reply.alert.key });
-            reply = self.run_for_alert(Op::Await, arguments).await?;
+            let (channel, key) = (&reply.alert.channel, &reply.alert.key);
+            let arguments = json!({ "op": "await", "channel": channel, "key": key }).to_string();
+            match self.run_for_alert(Op::Await, arguments).await? {
+                Ok(latest) => reply = latest,
+                // The question outlasts an outage of the database, so its asker must too.
+                Err(error) if is_transient(&error) && clock::now() < deadline => {
+                    self.wait_for(rt::sleep(RETRY_INTERVAL)).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
 
         let question = reply.alert.question.as_ref();
@@ -52,27 +71,32 @@ impl HttpSession {
         Ok(response.with_status(status))
     }
 
+    /// Runs a command, which is given as JSON. The inner error is the command's own.
     async fn run_for_alert(
         &mut self,
         op: Op,
-        mut arguments: Value,
-    ) -> Result<AlertReply, HttpError> {
-        arguments["op"] = op.spec().name.into();
-        let arguments = Arguments::Json(arguments.to_string());
+        command: String,
+    ) -> Result<Result<AlertReply, ProtocolError>, HttpError> {
+        let arguments = Arguments::Json(command);
         let command = arguments.to_command(op.spec())?;
-        let HttpReply::Json(json) = self.execute(&command, hubbub_app::run).await?? else {
-            unreachable!("only a publish has another kind of reply");
-        };
-        Ok(serde_json::from_slice(&json).expect("the command replies with an alert"))
+        let result = self.execute(&command, hubbub_app::run).await?;
+        Ok(result.map(|reply| match reply {
+            HttpReply::Json(json) => serde_json::from_slice(&json).expect("the reply is an alert"),
+            _ => unreachable!("only a publish has another kind of reply"),
+        }))
     }
 }
 
-/// Returns the arguments of the command `ask`.
-fn parse_arguments(
+fn is_transient(error: &ProtocolError) -> bool {
+    matches!(error.code, Code::Storage | Code::RateLimited)
+}
+
+/// Returns the command `ask` as JSON.
+fn parse_question(
     recipient: &str,
     request: &HttpRequest<'_>,
     body: &[u8],
-) -> Result<Value, HttpError> {
+) -> Result<String, HttpError> {
     let mut choices = Vec::new();
     let mut wait = None;
     for (name, value) in request.query_pairs() {
@@ -99,12 +123,14 @@ fn parse_arguments(
         }
     }
     let once = request.header("idempotency-key").map(str::to_owned);
-    Ok(json!({
+    let command = json!({
+        "op": "ask",
         "channel": recipient,
         "text": lossy::decode(body),
         "once": once.unwrap_or_else(|| uuid::Uuid::now_v7().to_string()),
         "choices": choices,
         "wait": wait,
         "headers": headers,
-    }))
+    });
+    Ok(command.to_string())
 }

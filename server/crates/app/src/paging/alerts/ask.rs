@@ -24,7 +24,7 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::AlertReply;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
-use hubbub_shared::protocol::feedback::Feedback;
+use hubbub_shared::protocol::feedback::{Feedback, WarningCode};
 use hubbub_shared::protocol::limits::{
     AWAIT_TIME, DEFAULT_QUESTION_TIME, MAX_CHOICE_BYTES, MAX_QUESTION_BYTES,
 };
@@ -36,6 +36,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// For how long after a question's end the same request is a retry, which gets the same answer. A later
+/// one is another run of the script.
+const RETRY_WINDOW: Duration = Duration::from_secs(120);
+
 /// Opens a question, unless the same request has done so.
 pub(crate) async fn ask(call: Arc<OwnedCall>) -> Result<Reply> {
     let channel = authorize_recipient(&call)?;
@@ -45,14 +49,13 @@ pub(crate) async fn ask(call: Arc<OwnedCall>) -> Result<Reply> {
     let wait_s = arguments::seconds(command, "wait", Duration::from_secs(1))?;
     let wait = wait_s.map_or(DEFAULT_QUESTION_TIME, Duration::from_secs);
 
-    // An earlier answer never applies to another text, even if `once` is reused.
+    // An earlier answer never applies to other content, even if `once` is reused.
     let asker = credential_of(&call.caller.actor());
     let once = command.required("once")?;
-    let key = format!(
-        "ask-{}",
-        &digest(&[&asker, &once, &text, &choices.join(",")])[..16]
-    );
     let mut headers = parse_headers(&call.caller, command)?;
+    let shown = headers.as_json().unwrap_or_default();
+    let hash = digest(&[&asker, &once, &text, shown, &choices.join(",")]);
+    let key = format!("ask-{}", &hash[..16]);
     headers.remove(header::MEMBERS);
     headers.remove(header::ROUTING_KEY);
     headers.set(header::STATE, AlertState::Open.as_str());
@@ -83,24 +86,33 @@ pub(crate) async fn ask(call: Arc<OwnedCall>) -> Result<Reply> {
         single.author = server.alert_author(caller);
         single.author.question = Some(QuestionStep::Ask(question));
         single.author.precondition = Some(Arc::new(move |sql| {
-            Ok(db::latest(sql, &channel, &key)?.is_none())
+            let forgotten = hubbub_store::now(sql)? - RETRY_WINDOW;
+            let earlier = db::latest(sql, &channel, &key)?;
+            Ok(earlier.is_none_or(|alert| alert.resolved_at.is_some_and(|at| at < forgotten)))
         }));
         server.publish_message(single, turn)
     })?;
     let published = call.commit(published).await?;
 
-    let has_no_subscriber = published.is_some_and(|published| published.receivers == 0);
     let read = call.query(move |sql, call| {
         let alert = find_own(sql, call, &channel, &key)?;
-        let is_unheard = has_no_subscriber && !pages_anybody(sql, call, &alert)?;
-        Ok((alert, is_unheard))
+        Ok((pages_anybody(sql, call, &alert)?, alert))
     });
-    let (alert, is_unheard) = read.await?;
-    if is_unheard {
-        withdraw(&call, &alert).await?;
-        return Err(nobody_error(&command.required("channel")?, &alert));
+    let (is_paging, alert) = read.await?;
+    let mut reply = describe_question(&call, &alert, published.is_none());
+    if let Some(published) = published.filter(|_| !is_paging) {
+        let reason = why_unheard(&command.required("channel")?, &alert);
+        if published.receivers == 0 {
+            withdraw(&call, &alert).await?;
+            let message = format!("nobody would be asked: {reason}");
+            return Err(ProtocolError::new(Code::NoSuchClient, message));
+        }
+        let message = format!("only subscribers get the question, who may be programs: {reason}");
+        reply.feedback = reply
+            .feedback
+            .with([WarningCode::PagesNobody.saying(message)]);
     }
-    Ok(reply(&call, &alert, published.is_none()))
+    Ok(Reply::Alert(reply))
 }
 
 /// Returns the channel of a question to the `channel` argument, which may be `@NAME`.
@@ -164,17 +176,12 @@ fn pages_anybody(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResul
         || !db::recipients(sql, alert.id)?.is_empty())
 }
 
-fn nobody_error(recipient: &str, alert: &Alert) -> ProtocolError {
-    let reason = if is_questions_channel(&alert.channel) {
-        format!("{recipient} has no open client, and no contact method that works in time")
-    } else {
-        let word = shell_word(recipient);
-        format!("{recipient} has no subscriber, and pages nobody in time; see hubbub oncall {word}")
-    };
-    ProtocolError::new(
-        Code::NoSuchClient,
-        format!("nobody would be asked: {reason}"),
-    )
+fn why_unheard(recipient: &str, alert: &Alert) -> String {
+    if is_questions_channel(&alert.channel) {
+        return format!("{recipient} has no open client, and no contact method that works in time");
+    }
+    let word = shell_word(recipient);
+    format!("{recipient} pages nobody in time; see hubbub oncall {word}")
 }
 
 /// Renews the lease of the caller's question, and waits a while for its end.
@@ -208,7 +215,7 @@ pub(crate) async fn await_answer(call: Arc<OwnedCall>) -> Result<Reply> {
         let read = call.query(move |sql, call| find_own(sql, call, &alert.channel, &alert.key));
         alert = read.await?;
     }
-    Ok(reply(&call, &alert, false))
+    Ok(Reply::Alert(describe_question(&call, &alert, false)))
 }
 
 /// Returns the caller's question with this key. Refuses with `bad-argument` if there is none.
@@ -256,23 +263,23 @@ pub(crate) async fn answer(call: Arc<OwnedCall>) -> Result<Reply> {
         let message = format!("your answer is too late: {}", summary(&alert, true));
         return Err(ProtocolError::bad_argument(message));
     }
-    Ok(reply(&call, &alert, is_late))
+    Ok(Reply::Alert(describe_question(&call, &alert, is_late)))
 }
 
 /// Returns the reply about a question, with its text only for those who may read it.
-fn reply(call: &OwnedCall, alert: &Alert, is_duplicate: bool) -> Reply {
+fn describe_question(call: &OwnedCall, alert: &Alert, is_duplicate: bool) -> Box<AlertReply> {
     let table = call.server.delivery.table();
     let mut info = describe(alert, &table, &HashMap::new(), usize::MAX);
     if !call.may(Permission::Read, &alert.channel) {
         (info.title, info.text, info.headers) = Default::default();
     }
-    Reply::Alert(Box::new(AlertReply {
+    Box::new(AlertReply {
         alert: info,
         duplicate: is_duplicate,
         subscribers: 0,
         targets: 0,
         feedback: Feedback::new(summary(alert, false)),
-    }))
+    })
 }
 
 /// Says how a question stands. It may be known to be over before its timer has withdrawn it.

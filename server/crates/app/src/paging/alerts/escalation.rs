@@ -5,7 +5,7 @@
 //! and on any server.
 
 use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
-use super::{clock, reminder, timeline, transition};
+use super::{clock, question, reminder, timeline, transition};
 use crate::paging::delivery::db::destinations::{self, MAX_PAGE_PAUSE};
 use crate::paging::delivery::job::{
     AlertNotice, COUNTED_OWNER, DeliveryJob, FOLLOW_UP_JOB_PRIORITY, JobSubject, QUESTION_OWNER,
@@ -66,7 +66,7 @@ pub(crate) struct Pager<'a> {
     pub now: Timestamp,
     pub wakeups: &'a mut Wakeups,
     /// See [`DeliveryService::available_since_ms`].
-    pub(super) available_since_ms: Timestamp,
+    available_since_ms: Timestamp,
     liveness: &'a Liveness,
 }
 
@@ -178,7 +178,7 @@ impl<'a> Pager<'a> {
             self.plan_take_over(alert)?;
         }
         let news_at = transition::deferred_news_at(alert);
-        let withdrawal_at = self.withdrawal_at(alert);
+        let withdrawal_at = question::withdrawal_at(alert);
         let next = next.into_iter().chain(news_at).chain(withdrawal_at).min();
         if next.is_some() && alert.state() != AlertState::Resolved {
             self.wakeups.add_queue(TIMER_QUEUE);
@@ -191,12 +191,6 @@ impl<'a> Pager<'a> {
             next => next.unwrap_or(self.now + IDLE),
         };
         db::set_timer(self.sql, alert.id, alert.priority, due_at)
-    }
-
-    /// Returns when the hub withdraws an alert, if it is an unresolved question.
-    pub(super) fn withdrawal_at(&self, alert: &Alert) -> Option<Timestamp> {
-        let question = alert.question.as_ref().filter(|_| alert.is_unresolved())?;
-        Some(question.ends_at(self.available_since_ms))
     }
 
     /// Returns the reading of an alert's [`clock`] at which its next step starts, among those that
@@ -879,16 +873,18 @@ fn new_page(
 }
 
 fn page_event(alert: &Alert) -> PageEvent {
-    let mut text = transition::summary(alert);
-    // A title alone does not say what an answer would mean.
-    if alert.question.is_some() && alert.headers().get("title").is_some() {
-        text += &format!(": {}", alert.payload);
+    let mut summary = transition::summary(alert);
+    if alert.question.is_none() {
+        summary.truncate(summary.floor_char_boundary(MAX_SUMMARY_BYTES));
+    } else if alert.headers().get("title").is_some() {
+        // Nobody should answer a question of which they see only a part.
+        summary += &format!(": {}", alert.payload);
     }
     PageEvent {
         alert_id: alert.id as u64,
         channel: alert.channel.clone(),
         key: alert.key.clone(),
-        summary: text[..text.floor_char_boundary(MAX_SUMMARY_BYTES)].to_owned(),
+        summary,
         priority: alert.priority,
         choices: (alert.question.as_ref()).map_or_default(|question| question.info.choices.clone()),
         more: 0,

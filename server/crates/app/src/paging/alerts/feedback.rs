@@ -19,7 +19,10 @@ pub(super) enum AlertAction {
 /// Returns the feedback for a `reply` that has none yet, with times in `zone`.
 pub(super) fn compose(action: AlertAction, reply: &AlertReply, zone: &ClientZone) -> Feedback {
     let alert = &reply.alert;
-    let name = format!("alert {} in {}", alert.key, alert.channel);
+    let name = match alert.question {
+        Some(_) => format!("question {}", alert.id),
+        None => format!("alert {} in {}", alert.key, alert.channel),
+    };
     match action {
         AlertAction::Set(AlertState::Open) => {
             Feedback::new(describe_report(&name, reply)).with(warn_if_unnoticed(reply, zone))
@@ -59,6 +62,10 @@ fn describe_change(name: &str, reply: &AlertReply, zone: &ClientZone) -> String 
     let (state, by) = match alert.state {
         AlertState::Open => ("escalated, and open until somebody acknowledges it", None),
         AlertState::Acked => ("acknowledged", alert.acked_by.as_deref()),
+        AlertState::Resolved if let Some(question) = &alert.question => match question.answer {
+            Some(_) => ("answered", alert.resolved_by.as_deref()),
+            None => ("withdrawn", alert.resolved_by.as_deref()),
+        },
         AlertState::Resolved => ("resolved", alert.resolved_by.as_deref()),
     };
     let already = if reply.duplicate { "was already " } else { "" };

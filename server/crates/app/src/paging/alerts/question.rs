@@ -9,6 +9,7 @@ use super::db::{self, Alert};
 use super::responders::ack_denial;
 use super::transition::reloader;
 use crate::context::{Result, Server, SqlResult};
+use crate::paging::health::liveness::{self, Liveness};
 use crate::paging::hub_message::{HubMessage, alert_item};
 use crate::publish::submission::PublishFuture;
 use hubbub_broker::{Login, TurnContext};
@@ -21,7 +22,7 @@ use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::QUESTION_LEASE;
 use hubbub_shared::protocol::question::QuestionInfo;
-use hubbub_store::Sql;
+use hubbub_store::{HubLock, Sql};
 use serde::{Deserialize, Serialize};
 
 /// The stored part of an alert that makes it a question.
@@ -37,11 +38,9 @@ pub struct Question {
 }
 
 impl Question {
-    /// Returns when the question is withdrawn, unless its asker renews it. Nobody could do that
-    /// before the hub was `available_since`.
-    pub(super) fn ends_at(&self, available_since: Timestamp) -> Timestamp {
-        let lease_end = self.renewed_at.max(available_since) + QUESTION_LEASE;
-        self.info.expires_at.min(lease_end)
+    /// Returns when the question is withdrawn, unless its asker renews it.
+    pub(super) fn ends_at(&self) -> Timestamp {
+        self.info.expires_at.min(self.renewed_at + QUESTION_LEASE)
     }
 }
 
@@ -72,6 +71,37 @@ pub(crate) fn change_denial(alert: &Alert, headers: &Headers<'_>) -> Option<Prot
         || headers.get(header::MEMBERS).is_some();
     let message = "this key belongs to a question, whose text cannot change";
     (alert.question.is_some() && is_report).then(|| ProtocolError::bad_argument(message))
+}
+
+/// Returns when the hub withdraws an alert, if it is an unresolved question.
+pub(super) fn withdrawal_at(alert: &Alert) -> Option<Timestamp> {
+    let question = alert.question.as_ref().filter(|_| alert.is_unresolved());
+    question.map(Question::ends_at)
+}
+
+/// Returns the message that withdraws a question whose time or lease has ended `now`. Nobody can
+/// renew a lease during an outage of the hub, so that starts it again.
+pub(super) fn expire(
+    sql: &mut dyn HubLock,
+    liveness: &Liveness,
+    mut alert: Alert,
+    now: Timestamp,
+) -> SqlResult<Option<HubMessage>> {
+    liveness.ensure_stamp(sql, now)?;
+    if let Some(outage) = liveness::outages(sql)?.pop()
+        && let Some(question) = &mut alert.question
+    {
+        question.renewed_at = question.renewed_at.max(outage.end);
+    }
+    db::update(sql, &alert)?;
+    if withdrawal_at(&alert) > Some(now) {
+        // The next run of the timer plans its pages again.
+        db::set_timer(sql, alert.id, alert.priority, now)?;
+        return Ok(None);
+    }
+    Ok(Some(withdrawal(&alert, |question, now| {
+        question.ends_at() <= now
+    })))
 }
 
 /// Returns the message with which the hub withdraws a question, if `is_due` holds for it then.

@@ -2,7 +2,6 @@
 
 use super::db::{self, Alert};
 use super::escalation::{Pager, expiry_at};
-use super::question::Question;
 use super::{outsiders, question, reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
@@ -46,11 +45,7 @@ impl Server {
             let table = delivery.current_table(sql)?;
             let mut wakeups = Wakeups::default();
             let mut pager = Pager::new(sql, &delivery, &table, &mut wakeups)?;
-            let Pager {
-                now,
-                available_since_ms,
-                ..
-            } = pager;
+            let now = pager.now;
             for name in rotations {
                 pager.advance_rotation(name)?;
             }
@@ -76,16 +71,10 @@ impl Server {
                         .send_outsider_notices(timer)?;
                     continue;
                 }
-                let has_ended =
-                    move |question: &Question, now| question.ends_at(available_since_ms) <= now;
                 match db::get(sql, key.parse().unwrap_or(0))? {
                     None => drop(queue::ack(sql, &[timer.lease])?),
-                    Some(alert)
-                        if alert.is_unresolved()
-                            && (alert.question.as_ref())
-                                .is_some_and(|question| has_ended(question, now)) =>
-                    {
-                        messages.push(question::withdrawal(&alert, has_ended));
+                    Some(alert) if question::withdrawal_at(&alert).is_some_and(|at| at <= now) => {
+                        messages.extend(question::expire(sql, &delivery.liveness, alert, now)?);
                     }
                     Some(alert) if transition::is_reopening_due(&alert, now) => {
                         messages.push(reopening(&alert));

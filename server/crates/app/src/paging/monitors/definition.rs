@@ -1,6 +1,6 @@
 //! What a monitor watches, and how. Readings and timers never change this.
 
-use super::checks;
+use super::advice;
 use super::condition::Condition;
 use super::rules::{Rule, RuleSubject, WARNING_PRIORITY};
 use hubbub_notify::probe::Probe;
@@ -200,7 +200,7 @@ impl MonitorDefinition {
 
     fn rule(&self, subject: RuleSubject, is_warning: bool) -> Rule {
         let vacuity = match &subject {
-            RuleSubject::Condition(condition) => checks::vacuity(self, condition),
+            RuleSubject::Condition(condition) => advice::vacuity(self.source.probe(), condition),
             RuleSubject::Probe | RuleSubject::Certificate => None,
         };
         Rule {

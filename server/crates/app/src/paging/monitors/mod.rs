@@ -3,6 +3,7 @@
 
 pub(crate) mod activity;
 mod add;
+mod advice;
 mod blind;
 pub(crate) mod cache;
 mod changes;
