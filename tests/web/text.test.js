@@ -211,6 +211,7 @@ test("ANSI colors become classes and other sequences are removed", () => {
     ["ansi-gray", "c"],
   ]);
   assert.equal(singleLine("\x1b]8;;http://a\x1b\\link\x1b]8;;\x07\x1b(B\x1b[?25l."), "link.");
+  assert.equal(singleLine("get\r\n1%\r\x1b[32m99%\r\x1b[0m\ndone"), "get 99% done");
   assert.deepEqual(linkify("\x1b[31ma\x1b[32mb".repeat(1000)), ["ab".repeat(1000)]);
 });
 

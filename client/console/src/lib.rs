@@ -3,7 +3,6 @@
 //!
 //! This crate is internal. Programs that connect to a hub use `hubbub-client`.
 
-pub mod ansi;
 pub mod connect;
 pub mod credentials;
 pub mod exit;

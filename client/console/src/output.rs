@@ -1,6 +1,5 @@
 //! Writes results to buffered standard output, and notices and errors to standard error.
 
-use crate::ansi::plain_text;
 use crate::exit::Failure;
 use crate::render::missing_servers_warning;
 use crate::style::Style;
@@ -8,6 +7,7 @@ use hubbub_shared::encoding::escape::{
     escape_text, is_printable_ascii, needs_escape, push_escaped,
 };
 use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::protocol::feedback::Feedback;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -106,11 +106,11 @@ pub fn print_line(text: &str) -> Result<(), Failure> {
 }
 
 /// Appends a payload in `format`, without a trailing newline. The format for people shows the
-/// [plain text](plain_text), and escapes all other control sequences.
+/// [plain text](terminal::render), and escapes all other control characters.
 pub fn push_payload(data: &RawValue, format: OutputFormat, out: &mut Vec<u8>) {
     match format {
         OutputFormat::Human => match json::parse_string(data.get()) {
-            Some(text) => push_escaped(&plain_text(&text), out),
+            Some(text) => push_escaped(&terminal::render(&text), out),
             None => push_escaped(&json::compact(data.get()), out),
         },
         OutputFormat::Json => push_json(data.get(), out),
@@ -220,12 +220,12 @@ mod tests {
 
     #[test]
     fn only_raw_format_preserves_control_characters() {
-        // Removing the color sequence forms another sequence, which must still be escaped.
-        let nested = r#""\u001b\u001b[31m[2J""#;
-        assert_eq!(render(nested, OutputFormat::Human), "\\x1b[2J");
+        // Removing the color sequence must not form another sequence.
+        let nested = r#""\u001b\u001b[31m[2J\u0007""#;
+        assert_eq!(render(nested, OutputFormat::Human), "[2J\\x07");
 
         let data = r#""a\u001b[2J\nb""#;
-        assert_eq!(render(data, OutputFormat::Human), "a\\x1b[2J⏎b");
+        assert_eq!(render(data, OutputFormat::Human), "a⏎b");
         assert_eq!(render(data, OutputFormat::Raw), "a\x1b[2J\nb");
         assert_eq!(render(data, OutputFormat::Json), data);
     }

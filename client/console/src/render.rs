@@ -1,6 +1,5 @@
 //! Formatting of messages, events and replies for display. Text from other clients is escaped.
 
-use crate::ansi::plain_text;
 use crate::output::{OutputFormat, push_json, push_payload};
 use crate::style::Style;
 use crate::table::{Table, format_seconds, or_dash};
@@ -10,6 +9,7 @@ use hubbub_client::{AlertFilter, Client, Event, Gap, Message};
 use hubbub_shared::datetime::format_local;
 use hubbub_shared::encoding::escape::{escape_text, push_escaped};
 use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::encoding::text::{pluralize, quoted_list};
 use hubbub_shared::message::Headers;
@@ -99,7 +99,7 @@ fn push_content(message: &Message, style: Style, out: &mut Vec<u8>) {
         push_escaped(&label, out);
     }
     if let Some(title) = notification.title {
-        push_escaped(&plain_text(&title), out);
+        push_escaped(&terminal::render(&title), out);
         out.extend_from_slice(b": ");
     }
     match binary_summary(message) {
@@ -355,7 +355,7 @@ mod tests {
 
     #[test]
     fn message_renders_in_each_format() {
-        assert_eq!(render_message(OutputFormat::Human), "[ops] bob: x\\x1b⏎y\n");
+        assert_eq!(render_message(OutputFormat::Human), "[ops] bob: x⏎y\n");
         assert_eq!(render_message(OutputFormat::Raw), "x\u{1b}\ny\n");
         assert_eq!(
             render_message(OutputFormat::Json),

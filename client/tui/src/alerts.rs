@@ -4,9 +4,9 @@
 use hubbub_client::conversation::PageEvent;
 use hubbub_client::delivery::AlertReply;
 use hubbub_client::{Client, Error};
-use hubbub_console::ansi::plain_text;
 use hubbub_console::exit::Failure;
 use hubbub_shared::duration;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::{pluralize, quoted, split_arguments};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
@@ -32,7 +32,7 @@ pub(crate) fn notifies(headers: &Headers<'_>) -> Option<bool> {
 /// Returns the lines that announce a page and say how to acknowledge it. They are not escaped.
 pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
     let channel = display_name(&page.channel);
-    let mut summary = format!("PAGE in {channel}: {}", plain_text(&page.summary));
+    let mut summary = format!("PAGE in {channel}: {}", terminal::render(&page.summary));
     if page.more > 0 {
         summary += &format!(" (and {}; see /alerts)", pluralize(page.more, "more alert"));
         return [summary, format!("acknowledge with {ACK_PAGES}")];

@@ -4,10 +4,10 @@
 use crate::parser::HubCommand;
 use hubbub_client::direct::{ACCOUNT_PREFIX, is_direct_channel};
 use hubbub_client::reply::{Done, HelpReply, HistoryReply, Reply, SearchReply};
-use hubbub_console::ansi::{plain_text, strip_colors};
 use hubbub_console::render::channel_label;
 use hubbub_console::{link, qr};
 use hubbub_shared::datetime;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::{json, text};
 use hubbub_shared::protocol::command::{CommandSpec, Encodings, Op};
 use serde_json::value::{RawValue, to_raw_value};
@@ -57,7 +57,7 @@ fn make_readable(reply: &mut Reply) {
             for message in messages {
                 message.channel = channel_label(&message.channel).into_owned();
                 let text = json::parse_string(message.data.get());
-                if let Some(Ok(data)) = text.map(|text| to_raw_value(&plain_text(&text))) {
+                if let Some(Ok(data)) = text.map(|text| to_raw_value(&terminal::render(&text))) {
                     message.data = data;
                 }
             }
@@ -78,7 +78,10 @@ fn make_readable(reply: &mut Reply) {
         }
         Reply::Qr(code) => {
             let drawing = qr::render(&code.rows);
-            code.rows = strip_colors(&drawing).lines().map(str::to_owned).collect();
+            code.rows = terminal::render(&drawing)
+                .lines()
+                .map(str::to_owned)
+                .collect();
         }
         _ => {}
     }
@@ -171,7 +174,7 @@ mod tests {
         let history = r#"{"messages":[{"channel":"ops","from":"ci","seq":1,"origin":"a","at":"T",
             "data":"1%\r\u001b[32m99%\r\nok\u001b[A"}]}"#;
         let rows = render("/history ops", history);
-        assert!(rows.starts_with("  T [ops] ci: 99%⏎ok\\x1b[A\n"), "{rows}");
+        assert!(rows.starts_with("  T [ops] ci: 99%⏎ok\n"), "{rows}");
     }
 
     #[test]

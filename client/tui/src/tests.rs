@@ -125,11 +125,11 @@ fn users_exchange_channel_messages() {
         assert_eq!(bob.0.prompt(), "bob@ops> ");
         eve.run_ok("/join ops").await;
         assert_eq!(
-            eve.run_ok("hello \u{1b}[2J").await,
+            eve.run_ok("hello \u{1b}[2J\u{7}J").await,
             "",
             "an interactive publish prints nothing"
         );
-        assert_eq!(bob.read_until("J").await, "[ops] eve: hello \\x1b[2J\n");
+        assert_eq!(bob.read_until("J").await, "[ops] eve: hello \\x07J\n");
         assert_eq!(bob.run_ok("hi eve").await, "");
         assert_eq!(eve.read_until("hi eve").await, "[ops] bob: hi eve\n");
         eve.run_ok("bye").await;

@@ -40,11 +40,12 @@ export const truncate = (text, maxLength, suffix = "…") =>
 
 /**
  * Formats a string or JSON value as one escaped line of at most `maxLength` characters, without
- * terminal escape sequences.
+ * terminal escape sequences and the earlier states of progress bars.
  * @param {unknown} value
  */
 export function singleLine(value, maxLength = Infinity) {
-  const text = typeof value === "string" ? stripAnsi(value) : JSON.stringify(value);
+  const text =
+    typeof value === "string" ? applyCarriageReturns(stripAnsi(value)) : JSON.stringify(value);
   return truncate(escapeControls(truncate(text, maxLength)).replace(/\s+/g, " "), maxLength);
 }
 
@@ -158,7 +159,7 @@ function rankIn(text, query) {
  * @param {string} text
  */
 export const joinLines = (text) =>
-  text
+  applyCarriageReturns(stripAnsi(text))
     .split("\n")
     .map((line) => line.trim().replace(/^[-*] +/, ""))
     .filter(Boolean)

@@ -3,6 +3,7 @@
 //! Headers are untrusted input, so invalid values are ignored.
 
 use crate::encoding::lossy;
+use crate::encoding::terminal;
 use crate::message::headers::Headers;
 use mediatype::{MediaType, media_type};
 use percent_encoding::percent_decode_str;
@@ -173,11 +174,16 @@ impl<'a> Notification<'a> {
 }
 
 /// Shortens `text` to at most `max_bytes` by cutting out its middle. Two thirds of the result are
-/// the end, where a log has its error.
+/// the end, where a log has its error. A text that is too long is first [rendered](terminal::render),
+/// so that progress bars do not crowd out the rest.
 pub fn shorten(text: &str, max_bytes: usize) -> Cow<'_, str> {
     const CUT: &str = " […] ";
     if text.len() <= max_bytes {
         return text.into();
+    }
+    let text = terminal::render(text);
+    if text.len() <= max_bytes {
+        return text;
     }
     let Some(room) = max_bytes.checked_sub(CUT.len()) else {
         return "".into();

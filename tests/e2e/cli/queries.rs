@@ -261,8 +261,8 @@ fn request_prints_response() {
             .contains("a book")
     );
     assert_eq!(
-        hubbub(&hub, ["request", "echo", "a\u{1b}b"]).ok(),
-        "a\\x1bb\n"
+        hubbub(&hub, ["request", "echo", "a\u{1b}[1m\u{7}b"]).ok(),
+        "a\\x07b\n"
     );
     assert_eq!(
         hubbub(&hub, ["request", "echo", "--raw", "a\u{1b}b"]).ok(),

@@ -23,7 +23,7 @@ fn messages_are_printed_as_text_raw_and_json() {
             .ok();
     }
 
-    assert_eq!(text.expect_line(), "[ops.a] bob: plain\\x1b[2J⏎text");
+    assert_eq!(text.expect_line(), "[ops.a] bob: plain⏎text");
     assert_eq!(text.expect_line(), "[ops.a] bob: {\"b\":[1]}");
     assert_eq!(text.expect_line(), "[ops.a] bob: 7");
     assert_eq!(

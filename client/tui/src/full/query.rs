@@ -14,11 +14,11 @@ use hubbub_client::reply::{
     SearchReply, ServersReply, ServicesReply, TextReply, TopicReply,
 };
 use hubbub_client::{Client, Code, Error, Message, Since};
-use hubbub_console::ansi::plain_text;
 use hubbub_console::render::{label_direct_channels, update_alerts};
 use hubbub_console::units::format_bytes;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::json as wire;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use serde::de::IgnoredAny;
 use serde_json::json;
@@ -186,7 +186,7 @@ fn retained_text(retained: &RetainedInfo) -> String {
         _ => return format!("(binary, {})", format_bytes(retained.bytes)),
     };
     let text = wire::parse_string(data.get()).unwrap_or(data.get().into());
-    plain_text(&text[..text.floor_char_boundary(MAX_RETAINED_BYTES)]).into_owned()
+    terminal::render(&text[..text.floor_char_boundary(MAX_RETAINED_BYTES)]).into_owned()
 }
 
 async fn counts(client: &Client, request: &CountRequest) -> Result<ConversationsReply, Error> {

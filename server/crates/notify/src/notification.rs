@@ -3,7 +3,7 @@
 use crate::content::{Content, Link};
 use crate::markdown::plain_text;
 use hubbub_shared::Timestamp;
-use hubbub_shared::encoding::terminal::strip_sequences;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::message::notification::{
@@ -375,7 +375,7 @@ impl OutboundMessage {
         match str::from_utf8(&bytes) {
             Ok(text) if self.is_file_placeholder(text) => String::new(),
             Ok(text) if !self.message.headers.is_base64() && !text.contains('\0') => {
-                let text = strip_sequences(text);
+                let text = terminal::render(text);
                 plain_text(&text, &self.message.headers).trim().to_owned()
             }
             _ => format!("Binary message ({} bytes)", bytes.len()),
@@ -497,7 +497,7 @@ pub(crate) fn single_line(text: &str) -> String {
 
 /// Returns the start of the first line of `text`, without escape sequences and control characters.
 pub fn first_line(text: &str) -> String {
-    let plain = strip_sequences(text);
+    let plain = terminal::render(text);
     let line = plain.trim().lines().next().unwrap_or_default();
     let line = single_line(&truncate(line, MAX_HEADLINE_BYTES));
     if line.is_empty() && !text.is_empty() {

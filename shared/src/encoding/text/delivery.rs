@@ -4,6 +4,7 @@
 
 use super::rows::{RowWriter, field, list_summary, pluralize, quoted, remark};
 use crate::duration::format_seconds;
+use crate::encoding::terminal;
 use crate::message::alert::{AlertState, KEY};
 use crate::message::headers::Headers;
 use crate::protocol::delivery::{
@@ -60,10 +61,11 @@ pub fn alert_label(headers: &Headers<'_>) -> Option<String> {
 /// Returns an alert's title and text as `TITLE: TEXT`, or whichever of them it has. The result is
 /// not escaped.
 pub fn alert_summary(alert: &AlertInfo) -> String {
-    match &alert.title {
-        Some(title) if alert.text.is_empty() => title.clone(),
-        Some(title) => format!("{title}: {}", alert.text),
-        None => alert.text.clone(),
+    let text = terminal::render(&alert.text);
+    match alert.title.as_deref().map(terminal::render) {
+        Some(title) if text.is_empty() => title.into_owned(),
+        Some(title) => format!("{title}: {text}"),
+        None => text.into_owned(),
     }
 }
 

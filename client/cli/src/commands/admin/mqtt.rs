@@ -4,13 +4,13 @@ use crate::commands::lists::print_list;
 use crate::commands::runner::{Runner, TokenUse};
 use clap::{Args, Subcommand};
 use hubbub_client::reply::{RetainedReply, SessionsReply};
-use hubbub_console::ansi::plain_text;
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, raw_payload};
 use hubbub_console::table::{Table, or_dash};
 use hubbub_shared::Op;
 use hubbub_shared::datetime::format_local;
+use hubbub_shared::encoding::terminal;
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -79,7 +79,7 @@ fn print_retained(list: &RetainedReply, out: &mut Output) -> Result<(), Failure>
         .left("VALUE", |message| match &message.data {
             None => "(not shown)".to_owned(),
             Some(_) if message.headers.is_base64() => "(binary)".to_owned(),
-            Some(data) => plain_text(&raw_payload(data)).into_owned(),
+            Some(data) => terminal::render(&raw_payload(data)).into_owned(),
         });
     print_list(out, &table, "no retained messages", list.truncated, &[])
 }

@@ -3,8 +3,9 @@
 use crate::alerts;
 use crate::full::text::json::{self, HighlightedText};
 use hubbub_client::{Message, MessageId};
-use hubbub_console::{ansi, render};
+use hubbub_console::render;
 use hubbub_shared::encoding::json as wire;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::delivery::alert_label;
 use hubbub_shared::message::alert::{AlertState, is_probe_reading};
 use hubbub_shared::message::notification::DEFAULT_PRIORITY;
@@ -180,7 +181,7 @@ impl ChatMessage {
         let label = alert_label(&message.headers).unwrap_or_default();
         let mut prefix = truncate_affix(&label).to_owned();
         if let Some(title) = &notification.title {
-            prefix += &format!("{}: ", truncate_affix(&ansi::plain_text(title)));
+            prefix += &format!("{}: ", truncate_affix(&terminal::render(title)));
         }
         let mut suffix = String::new();
         if let Some(file) = &notification.attachment {
@@ -230,12 +231,12 @@ impl ChatMessage {
         highlighted
     }
 
-    /// Returns the payload as text: the [plain text](ansi::plain_text) of a JSON string, or any
+    /// Returns the payload as text: the [plain text](terminal::render) of a JSON string, or any
     /// other JSON verbatim.
     pub(crate) fn text(&self) -> Cow<'_, str> {
         match wire::parse_string(self.data.get()) {
-            Some(text) if text.contains(['\x1b', '\r']) => {
-                Cow::Owned(ansi::plain_text(&text).into_owned())
+            Some(text) if text.contains(['\x1b', '\r', '\x08', '\u{9b}']) => {
+                Cow::Owned(terminal::render(&text).into_owned())
             }
             Some(text) => text,
             None => Cow::Borrowed(self.data.get()),

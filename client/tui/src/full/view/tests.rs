@@ -75,13 +75,13 @@ fn separator_is_above_first_unread_message() {
 }
 
 #[test]
-fn text_is_shown_verbatim_except_for_color_codes() {
+fn text_is_shown_verbatim_except_for_escape_sequences() {
     let mut app = sample_app();
     let text = "\x1b[1;31mrm\x1b[0m -rf /var/*/tmp/*.log \x1b[2J _a_ `b`";
     receive(&mut app, "ops", "eve", json!(text));
     let rows = render(&mut app, 63, 8);
     assert!(
-        rows[5].ends_with("│ rm -rf /var/*/tmp/*.log \\x1b[2J _a_ `b`"),
+        rows[5].ends_with("│ rm -rf /var/*/tmp/*.log  _a_ `b`"),
         "{rows:#?}"
     );
 }

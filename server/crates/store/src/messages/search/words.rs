@@ -3,7 +3,7 @@
 //! A word is a run of letters and digits, without case and optional marks. In scripts that do not
 //! separate their words with spaces, such a run can be a whole sentence.
 
-use hubbub_shared::encoding::terminal::strip_sequences;
+use hubbub_shared::encoding::terminal;
 use std::borrow::Cow;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
@@ -74,7 +74,7 @@ pub(super) fn is_unspaced(word: &str) -> bool {
 /// Appends `text` to `folded` in lowercase, without optional marks and terminal escape sequences,
 /// and with variants such as ligatures and full-width forms replaced.
 pub(super) fn fold(text: &str, folded: &mut String) {
-    fold_characters(&strip_sequences(text), folded);
+    fold_characters(&terminal::render(text), folded);
 }
 
 /// Returns the searchable text of a JSON value, which may be truncated or followed by other text.
