@@ -200,7 +200,9 @@ fn select_hub(globals: &mut Globals, url: &str) -> Result<(), Failure> {
 async fn look_up(connection: &mut RetryingConnection, topic: &str) -> Result<String, Failure> {
     let client = connection.client.clone();
     let request = client.command("lookup", json!({ "name": topic }));
-    let LookupReply { channel, feedback } = connection.drive(request).await?;
+    let LookupReply {
+        channel, feedback, ..
+    } = connection.drive(request).await?;
     print_warnings(&feedback);
 
     let first_level = topic.split('/').next().unwrap_or_default();

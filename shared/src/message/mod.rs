@@ -12,6 +12,7 @@ pub mod headers;
 pub mod id;
 pub mod mentions;
 pub mod notification;
+pub mod run;
 
 pub use encode::push_batch;
 pub use headers::{BASE64, Headers, ONLY_BASE64};

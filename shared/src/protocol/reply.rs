@@ -380,6 +380,9 @@ pub struct IpReply {
 pub struct LookupReply {
     /// The channel or pattern that the name stands for.
     pub channel: String,
+    /// Whether the channel has the monitor of a job, and the caller may publish to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_job_monitor: bool,
     /// Warns if the name could mean two existing channels.
     #[serde(flatten)]
     pub feedback: Feedback,

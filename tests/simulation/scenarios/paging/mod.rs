@@ -31,6 +31,7 @@ mod reports;
 mod retries;
 mod rotations;
 mod routes;
+mod runs;
 mod self_check;
 mod senders;
 mod services;

@@ -6,6 +6,7 @@
 use crate::context::{OwnedCall, Result};
 use crate::history::reader;
 use crate::interop::translate::TOPICS;
+use crate::paging::monitors;
 use hubbub_broker::ReadStart;
 use hubbub_shared::names::{Pattern, is_topic};
 use hubbub_shared::protocol::access::Permission;
@@ -13,9 +14,33 @@ use hubbub_shared::protocol::feedback::{Feedback, Warning, WarningCode};
 use hubbub_shared::protocol::reply::{LookupReply, Reply};
 use std::sync::Arc;
 
+/// Runs the command `lookup`.
+pub(crate) async fn lookup(call: Arc<OwnedCall>) -> Result<Reply> {
+    let mut reply = translate(&call).await?;
+    if call.may(Permission::Write, &reply.channel) {
+        reply.has_job_monitor = has_job_monitor(&call, &reply.channel).await?;
+    }
+    Ok(Reply::Lookup(reply))
+}
+
+async fn has_job_monitor(call: &Arc<OwnedCall>, name: &str) -> Result<bool> {
+    // A job's channel is durable. The others can be looked up while the database is down.
+    let channels = &call.server.broker.channels;
+    if channels.retention(name).is_none()
+        || channels
+            .find(name)
+            .is_some_and(|channel| !channel.is_monitored())
+    {
+        return Ok(false);
+    }
+    let name = name.to_owned();
+    let query = call.query(move |sql, _| monitors::db::definition(sql, &name));
+    Ok(query.await?.is_some_and(|monitor| monitor.source.is_job()))
+}
+
 /// Translates a name that [looks like an MQTT topic](is_topic), unless the caller may use the channel
 /// with that very name, and either that channel [`exists`] or the translated one is denied.
-pub(crate) async fn lookup(call: Arc<OwnedCall>) -> Result<Reply> {
+async fn translate(call: &OwnedCall) -> Result<LookupReply> {
     let name = call.command().required("name")?.into_owned();
     let literal = Pattern::parse(&name);
     if !is_topic(&name) {
@@ -24,18 +49,18 @@ pub(crate) async fn lookup(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let translated = TOPICS.pattern(&name);
     let literal = match literal {
-        Ok(literal) if may_use(&call, &literal) => literal,
+        Ok(literal) if may_use(call, &literal) => literal,
         _ => return Ok(reply(&translated?, None)),
     };
     let translated = match translated {
-        Ok(translated) if may_use(&call, &translated) => translated,
+        Ok(translated) if may_use(call, &translated) => translated,
         _ => return Ok(reply(&literal, None)),
     };
-    if !exists(&call, &literal).await {
+    if !exists(call, &literal).await {
         return Ok(reply(&translated, None));
     }
 
-    let is_ambiguous = !translated.has_wildcards() && exists(&call, &translated).await;
+    let is_ambiguous = !translated.has_wildcards() && exists(call, &translated).await;
     let warning = is_ambiguous.then(|| {
         WarningCode::Ambiguous.saying(format!(
             "using the channel named {literal}, although the MQTT topic's channel {translated} \
@@ -61,9 +86,10 @@ fn may_use(call: &OwnedCall, pattern: &Pattern) -> bool {
     call.may(Permission::Read, pattern.as_str()) || call.may(Permission::Write, pattern.as_str())
 }
 
-fn reply(channel: &Pattern, warning: Option<Warning>) -> Reply {
-    Reply::Lookup(LookupReply {
+fn reply(channel: &Pattern, warning: Option<Warning>) -> LookupReply {
+    LookupReply {
         channel: channel.to_string(),
+        has_job_monitor: false,
         feedback: Feedback::default().with(warning),
-    })
+    }
 }

@@ -220,7 +220,7 @@ impl BatchEffects {
             .count();
         Self {
             context: context.clone(),
-            source,
+            source: source.of_batch(channel, items),
             is_routed: is_direct_channel(&channel.name)
                 || context.delivery.jobs_per_message(channel, items) > 0,
             alert_count,

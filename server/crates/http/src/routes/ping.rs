@@ -10,7 +10,9 @@ use crate::session::HttpSession;
 use hubbub_app::{MAX_PING_BYTES, PingSignal, text_reply};
 use hubbub_broker::Principal;
 use hubbub_shared::Op;
-use hubbub_shared::encoding::lossy;
+use hubbub_shared::encoding::{lossy, terminal};
+use hubbub_shared::message::notification::{MAX_TITLE_BYTES, shorten};
+use hubbub_shared::message::run::{RUN, RunReport};
 use hubbub_shared::message::{ItemBuf, alert};
 use hubbub_shared::names::{quote, validate_channel_name};
 use hubbub_shared::protocol::access::{Permission, is_uuid_key};
@@ -36,6 +38,8 @@ fn parse_signal(segment: Option<&str>) -> Result<PingSignal, HttpError> {
 struct PingQuery {
     run_id: Option<String>,
     should_create: bool,
+    report: Option<RunReport>,
+    title: Option<String>,
 }
 
 impl PingQuery {
@@ -61,6 +65,12 @@ impl PingQuery {
             match (&*name, &*value) {
                 ("rid", id) if is_run_id(id) && query.run_id.is_none() => {
                     query.run_id = Some(id.to_owned());
+                }
+                (RUN, json) if let Ok(report) = serde_json::from_str(json) => {
+                    query.report = Some(report);
+                }
+                ("title", title) if request.query_pairs().any(|(name, _)| name == RUN) => {
+                    query.title = Some(shorten(title, MAX_TITLE_BYTES).into_owned());
                 }
                 ("create", "0" | "no" | "false" | "off") => {}
                 ("create", value) if is_truthy(value) => query.should_create = true,
@@ -106,6 +116,14 @@ impl HttpSession {
         let mut headers = signal.headers();
         if let Some(id) = &query.run_id {
             headers.append(alert::RUN_ID, id);
+            // The result of a supervised run replaces its start.
+            if let Some(report) = &query.report {
+                headers.append(alert::KEY, id);
+                headers.append(RUN, &report.to_json());
+            }
+        }
+        if let Some(title) = &query.title {
+            headers.append("title", title);
         }
         self.caller.add_hops(&mut headers);
 
@@ -209,7 +227,10 @@ async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (Vec<u8>, Result<
 
 /// Decodes `bytes`, and keeps about the last `max_bytes`.
 fn end_of_text(bytes: &[u8], max_bytes: usize) -> String {
-    let text = lossy::decode(bytes);
+    let mut text = lossy::decode(bytes);
+    if text.len() > max_bytes {
+        text = terminal::render(&text).into_owned().into();
+    }
     match text.ceil_char_boundary(text.len().saturating_sub(max_bytes)) {
         0 => text.trim().to_owned(),
         start => format!("…{}", text[start..].trim_end()),

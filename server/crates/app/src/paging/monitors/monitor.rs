@@ -79,9 +79,16 @@ pub(crate) struct Run {
     pub status: RunStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<u64>,
-    /// The ID that the job has given the run. It is kept only while the run is in progress.
+    /// The ID that the job has given the run. It is kept only while the run is in progress,
+    /// unless the run is supervised.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// Whether `hubbub run` has reported the run. It may then take longer than the grace period.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_supervised: bool,
+    /// The time limit of a supervised run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit_ms: Option<u64>,
 }
 
 impl State {

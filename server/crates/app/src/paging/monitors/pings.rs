@@ -9,11 +9,14 @@ use super::record::Source;
 use crate::accounts::db::acl::SecretName;
 use crate::accounts::ownership::check_reuse;
 use crate::context::{Caller, Result, Server};
+use crate::publish::idempotency::scope_keys;
 use crate::publish::submission::PublishFuture;
 use crate::publish::typed::CHAT_AGENTS;
-use hubbub_auth::{constant_time_eq, token_id_and_hash};
+use hubbub_auth::{constant_time_eq, digest, token_id_and_hash};
+use hubbub_broker::dedup::IdempotencyKeys;
 use hubbub_broker::{Login, Principal, TurnContext};
 use hubbub_shared::clock;
+use hubbub_shared::message::run::RunReport;
 use hubbub_shared::message::{Headers, ItemBuf, alert};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -196,6 +199,10 @@ impl Server {
         let mut ping = self.authorize_message(&sender, channel, message, turn.now)?;
         ping.from = &from;
         ping.is_durable = true;
+        if let Some(key) = idempotency_key(&message.headers) {
+            let key = IdempotencyKeys::new(key.into(), 0)?;
+            ping.key = Some(scope_keys(&self.key_scope(&sender), &key));
+        }
         // A `log` ping does not affect its monitor, so it must not use up the disk's reserve for
         // pings.
         if message.headers.get(alert::HEARTBEAT).as_deref() != Some("log") {
@@ -212,6 +219,15 @@ impl Server {
             .query(tenant, move |sql| db::definition(sql, &channel))
             .await
     }
+}
+
+/// Returns the key by which the retries of a supervised run's ping are one message.
+fn idempotency_key(headers: &Headers<'_>) -> Option<String> {
+    RunReport::from_headers(headers)?;
+    let (id, signal) = headers
+        .get(alert::RUN_ID)
+        .zip(headers.get(alert::HEARTBEAT))?;
+    Some(digest(&[&id, &signal]))
 }
 
 fn require_owner(monitor: &MonitorDefinition) -> Result<Principal> {

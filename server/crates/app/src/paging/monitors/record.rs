@@ -15,9 +15,10 @@ use super::state::{self, Signal};
 use crate::paging::delivery::Wakeups;
 use crate::paging::health::liveness::Liveness;
 use crate::queues::job::Envelope;
-use hubbub_broker::Item;
+use hubbub_broker::{Channel, Item};
 use hubbub_shared::message::Headers;
-use hubbub_shared::message::alert::HEARTBEAT;
+use hubbub_shared::message::alert::{HEARTBEAT, RUN_ID};
+use hubbub_shared::message::run::RunReport;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, HubLock, Transaction};
 use std::collections::{BTreeMap, HashMap};
@@ -26,7 +27,7 @@ use std::time::Instant;
 /// The origin of a message, which decides whether a monitor counts it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// A ping URL.
+    /// A ping URL, or `hubbub run`.
     Ping,
     /// A device or a program that is running now, whatever its login.
     Program,
@@ -37,6 +38,19 @@ pub(crate) enum Source {
 }
 
 impl Source {
+    /// Returns [`Source::Ping`] for a program's reports about its runs on a monitored channel, and
+    /// otherwise `self`. Whoever may publish them could also use a ping URL.
+    pub(crate) fn of_batch(self, channel: &Channel, items: &[Item<'_>]) -> Source {
+        let is_report = |item: &Item<'_>| {
+            let headers = Headers::trusted(item.headers);
+            headers.get(RUN_ID).is_some() && RunReport::from_headers(&headers).is_some()
+        };
+        if self == Source::Program && channel.is_monitored() && items.iter().all(is_report) {
+            return Source::Ping;
+        }
+        self
+    }
+
     /// Returns `true` if an activity monitor takes a message from this source as a reading.
     pub(crate) fn is_reading(self, item: &Item<'_>) -> bool {
         let signal = Headers::trusted(item.headers);
@@ -106,6 +120,7 @@ pub(crate) fn messages(
             (Some("fail"), _) if monitor.definition.source.is_channel() => Signal::Failure,
             (Some("start"), Source::Ping) => Signal::Start,
             (Some("success"), Source::Ping) => Signal::Success,
+            (Some("log"), _) if RunReport::from_headers(&headers).is_some() => Signal::Interruption,
             (Some("success") | None, Source::Program) => Signal::Activity,
             _ => continue,
         };

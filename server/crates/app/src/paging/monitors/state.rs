@@ -9,7 +9,9 @@ use super::cron::CronSchedule;
 use super::db::{self, MonitorRow, TIMER_QUEUE};
 use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
 use super::monitor::{Monitor, Run, State};
-use super::runs::{abandon_runs, add_run, fail, finish_run, start_run, started_at, time_out_runs};
+use super::runs::{
+    self, abandon_runs, add_run, fail, finish_run, start_run, started_at, time_out_runs,
+};
 use super::texts::{failure_alert_text, overdue_text, reported_failure};
 use crate::paging::delivery::Wakeups;
 use crate::paging::time::Zone;
@@ -18,6 +20,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{BLIND_KEY, HEARTBEAT_KEY, RUN_ID};
+use hubbub_shared::message::run::RunReport;
 use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
 use hubbub_store::{Error, HubLock};
 use std::ops::Range;
@@ -31,6 +34,9 @@ const MAX_JITTER_MS: i64 = 60_000;
 /// exponential backoff makes the pause about as long as the outage.
 const MAX_BACKOFF_MS: i64 = 120_000;
 
+/// The age from which a result can be superseded. Younger ones count in the order of their arrival.
+const MIN_LATE_RESULT_MS: u64 = 1_000;
+
 /// How long after its due time and its timeout a probe's check may be recorded.
 const PROBE_DELAY: Duration = Duration::from_secs(20);
 
@@ -43,6 +49,8 @@ pub(super) enum Signal {
     Success,
     /// A job has failed.
     Failure,
+    /// A person has interrupted a supervised run.
+    Interruption,
     /// A device or a program has published.
     Activity,
 }
@@ -167,7 +175,8 @@ pub(crate) fn excuse(monitor: &mut Monitor, outages: &[Range<Timestamp>]) {
         .unwrap_or(due_at)
         .ms_since(due_at);
     let jitter_ms = MAX_JITTER_MS.min(period_ms / 10);
-    let first = started_at(&monitor.state).unwrap_or(due_at).min(due_at);
+    let unsupervised = runs::running(&monitor.state).filter(|run| !run.is_supervised);
+    let first = unsupervised.map(|run| run.at).fold(due_at, Timestamp::min);
     let grace_ms = grace_ms(&monitor.state);
     let grace_end = first.add_ms(grace_ms);
     let explains = |outage: &Range<Timestamp>| {
@@ -310,9 +319,23 @@ pub(crate) fn deadline(monitor: &Monitor) -> Option<Timestamp> {
             monitor.state.verdicts.failed_at + Duration::from_secs(monitor.definition.for_s),
         );
     }
-    let expected_at = expected_at(&monitor.state)?;
-    let earliest = started_at(&monitor.state).map_or(expected_at, |at| at.min(expected_at));
-    Some(earliest.add_ms(grace_ms(&monitor.state)))
+    let state = &monitor.state;
+    let mut deadline = expected_at(state)?.add_ms(grace_ms(state));
+    // A supervised run has until the next one's deadline. Only the first since the last success
+    // counts, so that a job that keeps restarting does not postpone it again.
+    let supervised = runs::running(state).filter(|run| run.is_supervised);
+    let starts = supervised.map(|run| run.at);
+    let reported_at = state.success_at.unwrap_or(state.armed_at);
+    if let Some(started_at) = starts.filter(|at| *at >= reported_at).min() {
+        deadline = deadline.max(deadline_of_next_run(state, started_at)?);
+    }
+    let limits = runs::running(state).filter_map(|run| runs::hung_at(state, run));
+    limits.chain([deadline]).min()
+}
+
+/// Returns the deadline of the run that follows the one that has `started_at` this time.
+pub(super) fn deadline_of_next_run(state: &State, started_at: Timestamp) -> Option<Timestamp> {
+    deadline_after(state, early_run(state, started_at).unwrap_or(started_at))
 }
 
 /// Returns the deadline that a report `at` this time sets, if there is a schedule.
@@ -426,6 +449,11 @@ pub(super) fn record(
     if monitor.state.is_down {
         time_out_runs(&mut monitor.state, now);
     }
+    if let Some((id, report)) = id.zip(RunReport::from_headers(&headers))
+        && signal != Signal::Activity
+    {
+        return record_supervised(monitor, signal, item, id, &report, now);
+    }
 
     match signal {
         Signal::Failure => {
@@ -449,9 +477,52 @@ pub(super) fn record(
                 add_run(&mut monitor.state, now, RunStatus::Success, None);
             }
         }
-        Signal::Activity => return false,
+        Signal::Activity | Signal::Interruption => return false,
+    }
+    record_success(monitor, signal, now)
+}
+
+/// Like [`record`], for a `report` about the supervised run `id`.
+fn record_supervised(
+    monitor: &mut Monitor,
+    signal: Signal,
+    item: &Item<'_>,
+    id: &str,
+    report: &RunReport,
+    now: Timestamp,
+) -> bool {
+    let state = &mut monitor.state;
+    let status = match signal {
+        Signal::Start => RunStatus::Running,
+        Signal::Success | Signal::Activity => RunStatus::Success,
+        Signal::Failure => RunStatus::Failure,
+        Signal::Interruption => {
+            runs::forget_run(state, id);
+            return true;
+        }
+    };
+    let at = runs::event_time(report, now);
+    let is_superseded = report.is_superseded
+        || report.age_ms >= MIN_LATE_RESULT_MS && Some(at) < runs::last_result_at(state);
+    if !runs::list_supervised(state, id, status, report, now) {
+        return false;
     }
 
+    // A success that is itself overdue would resolve the alert only to open it again.
+    let is_overdue = state.is_down && deadline_after(state, at).is_some_and(|end| end <= now);
+    match status {
+        _ if is_superseded => {}
+        RunStatus::Failure => fail(state, reported_failure(item).unwrap_or_default(), now),
+        RunStatus::Success if is_overdue && report.age_ms >= MIN_LATE_RESULT_MS => {}
+        RunStatus::Success => _ = record_success(monitor, signal, at),
+        _ => {}
+    }
+    // The end of a run can bring the deadline forward.
+    true
+}
+
+/// Notes a sign of life. Returns `true` if the monitor may have to act before its timer fires.
+fn record_success(monitor: &mut Monitor, signal: Signal, now: Timestamp) -> bool {
     let is_tolerated = monitor.state.failure.is_some() && deadline(monitor) > Some(now);
     if is_tolerated {
         monitor.state.failure = None;

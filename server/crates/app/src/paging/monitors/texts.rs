@@ -5,6 +5,7 @@ use super::monitor::Monitor;
 use super::runs::started_at;
 use hubbub_broker::Item;
 use hubbub_shared::Timestamp;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::HEARTBEAT;
@@ -66,12 +67,13 @@ pub(super) fn overdue_text(monitor: &Monitor, deadline: Timestamp) -> String {
 /// Returns the description that a monitor stores, if `item` reports a failure. Of a long text, it
 /// keeps the end, where the error is, and a short first line such as the exit status.
 pub(crate) fn reported_failure(item: &Item<'_>) -> Option<String> {
-    const MAX_FIRST_LINE_BYTES: usize = 80;
+    const MAX_FIRST_LINE_BYTES: usize = 200;
     const ELLIPSIS: &str = "…";
     if Headers::trusted(item.headers).get(HEARTBEAT)? != "fail" {
         return None;
     }
-    let text = item.payload.to_text();
+    let output = item.payload.to_text();
+    let text = terminal::render(&output);
     if text.len() <= MAX_SHORT_TEXT_BYTES {
         return Some(text.into());
     }
@@ -89,6 +91,7 @@ pub(crate) fn reported_failure(item: &Item<'_>) -> Option<String> {
 pub(crate) fn failure_alert_text(failure: &str) -> String {
     match failure {
         "" | "failed" => "The job failed".to_owned(),
+        _ if failure.starts_with("failed with ") => format!("The job {failure}"),
         _ => format!("The job failed: {failure}"),
     }
 }
