@@ -5,7 +5,9 @@ use crate::connection::IDLE_CHECKS;
 use crate::connection::backoff::Backoff;
 use crate::connection::login::{LoginSecret, TokenSource};
 use crate::error::Error;
+use crate::rt;
 use crate::transport::addresses::{self, TLS, has_port, is_http};
+use crate::transport::http;
 use crate::transport::tls::TlsSettings;
 use hubbub_shared::names::quote;
 use hubbub_shared::protocol::limits::MAX_HEARTBEAT_S;
@@ -374,5 +376,22 @@ impl Options {
             return Err(Error::BadArgument(message));
         }
         Client::open(self).await
+    }
+
+    /// Posts `text` to a monitor's ping URL on the first server, without a login. `target` is the
+    /// URL's path and query.
+    ///
+    /// # Errors
+    /// - [`Error::Rejected`] if the hub rejects the ping, for example because its key is wrong.
+    /// - [`Error::BadArgument`] if there is no address, or `target` is not percent-encoded.
+    /// - Those of [`Self::connect`] if the hub is unreachable.
+    pub async fn ping_monitor(&self, target: &str, text: &str) -> Result<(), Error> {
+        let is_encoded = target.bytes().all(|byte| byte.is_ascii_graphic());
+        let Some(addr) = self.servers.first().filter(|_| is_encoded) else {
+            return Err(Error::BadArgument("invalid ping URL".to_owned()));
+        };
+        let timeout = self.connect_timeout + self.command_timeout;
+        let result = rt::timeout(timeout, http::ping(addr, self, target, text)).await;
+        result.unwrap_or_else(|| Err(Error::timeout("ping", timeout)))
     }
 }

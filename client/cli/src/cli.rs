@@ -8,7 +8,7 @@ use crate::commands::alerting::{
 use crate::commands::conversations::{amend, history, search, unread};
 use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use crate::commands::people::{directory, invite, private, signup};
-use crate::commands::{bench, config, docs, lists, login, ping, properties};
+use crate::commands::{bench, config, docs, lists, login, ping, properties, run};
 use crate::{channel_args, text_args};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -64,6 +64,8 @@ pub(crate) enum CliCommand {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
     Pub(Box<publish::PubArgs>),
+    /// Run a command, and report how it ends
+    Run(run::RunArgs),
     /// Print incoming messages, or run a command for each
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
@@ -357,6 +359,7 @@ const HELP_HEADINGS: [(&str, &str); 6] = [
 /// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
 /// that share a row must be adjacent in [`CliCommand`].
 const COMBINED_ROWS: &[(&str, &str)] = &[
+    ("pub, run", "Publish a message, or the result of a command"),
     (
         "msg, edit, redact",
         "Send a direct message; edit or delete a message",
@@ -498,7 +501,7 @@ pub(crate) async fn run() -> Result<Exit, Failure> {
     let mut globals = match cli.command {
         // These work offline, or find the server themselves.
         Some(CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Login(_))
-        | Some(CliCommand::Legacy(_)) => cli.globals.clone(),
+        | Some(CliCommand::Legacy(_) | CliCommand::Run(_)) => cli.globals.clone(),
         _ => login::with_server(&cli.globals, &cli.globals.server),
     };
 
@@ -529,6 +532,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     match command {
         CliCommand::Config(command) => config::run(globals, command).await,
         CliCommand::Pub(args) => publish::run(globals, *args).await,
+        CliCommand::Run(args) => match run::run(globals, args).await? {},
         CliCommand::Sub(args) => subscribe::run(globals, args).await,
         CliCommand::Msg(args) => direct::msg(globals, args).await,
         CliCommand::Request(args) => direct::request(globals, args).await,

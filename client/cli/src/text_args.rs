@@ -17,7 +17,7 @@ use std::ffi::{OsStr, OsString};
 const ALTERNATIVES: [(&[&str], &str); 7] = [
     (&["-u", "-P", "-k", "--user", "--username"], "run hubbub login first, or pass --token"),
     (&["-e", "--email", "--mail"], "to mail a channel's messages, run hubbub route add CHANNEL mailto:ADDRESS"),
-    (&["--wait-cmd", "--wait-pid"], "let the shell wait, as in COMMAND; hubbub pub CHANNEL \"exit code $?\""),
+    (&["--wait-cmd", "--wait-pid"], "to report the end of a command, use hubbub run CHANNEL -- COMMAND"),
     (&["-A", "--actions"], "for buttons, publish over HTTP with the header Actions"),
     (&["-S", "--sequence-id"], "use --header sequence=ID"),
     (&["-l", "--stdin-line"], "to publish each line of standard input, use - as the text"),

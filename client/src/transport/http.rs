@@ -1,5 +1,5 @@
-//! A minimal HTTP client for the WebSocket handshake and attachment uploads. Each request uses its
-//! own connection.
+//! A minimal HTTP client for the WebSocket handshake, attachment uploads and pings. Each request uses
+//! its own connection.
 
 use crate::connection::login::LoginSecret;
 use crate::error::Error;
@@ -103,6 +103,27 @@ pub(crate) async fn upload(
             error => error,
         });
     }
+}
+
+/// Posts `text` to `target`, which is the path and the query of a ping URL on the server at `addr`.
+pub(crate) async fn ping(
+    addr: &str,
+    options: &Options,
+    target: &str,
+    text: &str,
+) -> Result<(), Error> {
+    let head = format!(
+        "POST {target} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n\r\n",
+        authority(addr),
+        text.len()
+    );
+    let stream = dial::connect(addr, &options.servers, &options.tls).await?;
+    let response = exchange(&stream, addr, &head, text.as_bytes()).await?;
+    // A login page or a captive portal also responds with 200.
+    if matches!(response.status, 200 | 201) && response.body == b"OK" {
+        return Ok(());
+    }
+    Err(response.into_error(addr))
 }
 
 /// Returns a Basic `Authorization` header line (RFC 7617). With an empty name, the hub treats the

@@ -239,7 +239,7 @@ fn options_of_other_clients_work_or_fail_with_advice() {
 
     for (arguments, advice) in [
         ("-e ann@example.org ops hi", "hubbub route add"),
-        ("--wait-cmd ops true", "let the shell wait"),
+        ("--wait-cmd ops true", "use hubbub run"),
         ("-t Backup ops hi", "--title"),
         ("-h localhost -t home/door -m open", "--server"),
         ("-q 1 home/door open", "QoS"),

@@ -16,6 +16,7 @@ mod publish;
 mod queries;
 mod reconnect;
 mod resume;
+mod run;
 mod scenarios;
 mod schedules;
 mod serve;

@@ -12,5 +12,6 @@ pub(crate) mod messaging;
 pub(crate) mod people;
 pub(crate) mod ping;
 pub(crate) mod properties;
+pub(crate) mod run;
 pub(crate) mod runner;
 pub(crate) mod target;

@@ -26,6 +26,7 @@ use std::time::Duration;
 /// How long to wait for the reply to a dry run, which may include the slowest check.
 const DRY_RUN_TIMEOUT: Duration = MAX_PROBE_TIMEOUT.saturating_add(Duration::from_secs(15));
 
+const RUN_COMMAND: &str = "hubbub run PING_URL -- YOUR_COMMAND";
 const PING_COMMAND: &str = "curl -fsS -m 30 --retry 7 --retry-all-errors -o /dev/null PING_URL/$?";
 
 #[derive(Debug, Subcommand, Serialize)]
@@ -65,7 +66,7 @@ pub(crate) enum MonitorCommand {
 Examples:
   hubbub monitor add backups.db --every 1d --grace 1h
   hubbub monitor add backups.db --cron '30 2 * * *' --tz Europe/Berlin
-  ./backup.sh; curl -fsS -m 30 --retry 7 --retry-all-errors PING_URL/$?
+  hubbub run backups.db -- ./backup.sh
   hubbub monitor add home/freezer/temp --every 10m --expect '< -15' --for 20m
   hubbub monitor add 'zigbee2mqtt/+' --warn 'battery > 15'
   hubbub monitor add web.shop --probe https://shop.example.org
@@ -202,7 +203,7 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
     let monitor = &reply.monitor;
     let kind = match (&monitor.probe, monitor.kind) {
         (Some(probe), _) => format!("probe of {}", probe.address),
-        (None, MonitorKind::Ping) => format!("ping, as in YOUR_COMMAND; {PING_COMMAND}"),
+        (None, MonitorKind::Ping) => "ping: the job reports each run".to_owned(),
         (None, _) => "activity: messages from devices and programs count".to_owned(),
     };
     let mut lines = vec![
@@ -245,6 +246,10 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
     // A device with conditions publishes its readings, and needs no ping URL.
     if !reply.ping_url.is_empty() && monitor.conditions.iter().all(|it| it.pattern.is_some()) {
         lines.push(("ping URL", Some(reply.ping_url.clone())));
+        if monitor.kind == MonitorKind::Ping {
+            lines.push(("use it as", Some(RUN_COMMAND.to_owned())));
+            lines.push(("or", Some(format!("YOUR_COMMAND; {PING_COMMAND}"))));
+        }
     }
     lines
 }
