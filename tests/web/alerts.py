@@ -114,7 +114,7 @@ def monitor_is_added_pinged_and_deleted(page):
     audit(page, "new-monitor")
     click(page, "Add monitor")
     row = page.locator(".monitor")
-    expect(row.locator(".copy code")).to_contain_text(["/v1/ping/", "30 2 * * * YOUR_COMMAND >backups.log"])
+    expect(row.locator(".copy code")).to_contain_text(["/v1/ping/", "30 2 * * * hubbub run http", "30 2 * * * YOUR_COMMAND >backups.log"])
     url = f"{HUB}/v1/" + row.locator(".copy code").first.inner_text().partition("/v1/")[2]
     page.request.post(f"{url}/1", data="no space left")
     expect(row.locator(".output")).to_contain_text("no space left")

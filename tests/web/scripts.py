@@ -82,7 +82,7 @@ def send_mail(host, recipient):
 # Each takes the values of its tab, and does what the program would do with them.
 SENDERS = {
     "curl": shell,
-    "cron": lambda line: shell(line.split(" ", 5)[5]),
+    "cron": lambda _, line: shell(line.split(" ", 5)[5].replace("\\%", "%")),
     "systemd": lambda unit, _: shell(re.search("ExecStart=sh -c '(.+)'", unit)[1]),
     "Alertmanager": send_as_alertmanager,
     "Apprise": shell,

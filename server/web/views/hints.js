@@ -90,7 +90,7 @@ export const HINTS = {
   sender: {
     curl: "Run this in a terminal, or add it to your script.",
     curlNote: 'Add -H "Title: Backup" for a title, or -H "Priority: high" if it is urgent.',
-    cron: "Add this line with crontab -e, and replace YOUR_COMMAND with the job.",
+    cron: "Add one line with crontab -e, and replace YOUR_COMMAND with the job.",
     cronNote: "It reports when the job fails. To notice a job that does not run, add a monitor.",
     systemd: "Save the unit. Then add the two lines to a service, with systemctl edit NAME.",
     alertmanager: "Add this receiver to alertmanager.yml, and route alerts to it.",

@@ -24,6 +24,13 @@ import { HINTS } from "../hints.js";
  */
 export const CURL = "curl -fsS -m 30 --retry 7 --retry-all-errors";
 
+/**
+ * Returns a line for a crontab, in which an unescaped percent sign would end the command.
+ * @param {string} schedule
+ * @param {string} command
+ */
+export const crontabLine = (schedule, command) => `${schedule} ${command.replaceAll("%", "\\%")}`;
+
 /** Stands in for the token where a program insists on one. A hub without accounts ignores it. */
 const NO_TOKEN = "none";
 
@@ -51,6 +58,8 @@ export function describeSenders({ origin, channel, name, token }) {
   /** @param {string} title */
   const reportFailure = (title) =>
     `${curl} -o /dev/null -H "Title: ${title}" -H "Priority: high" --data-binary @-`;
+  // Every user of a machine can read a process's arguments, so the token is not one of them.
+  const run = token ? `HUBBUB_TOKEN=${token} hubbub run -s ${origin} ${url}` : `hubbub run ${url}`;
   const gotifyUrl = `${origin}/v1/gotify/${path}`;
   const slackUrl = `${origin}/v1/slack/${path}${token ? `/${token}` : ""}`;
   const pagerDutyUrl = `${origin}/v1/pagerduty/${path}`;
@@ -79,11 +88,18 @@ export function describeSenders({ origin, channel, name, token }) {
     },
     cron: {
       text: HINTS.sender.cron,
-      values: snippet(
-        `0 3 * * * out=$(YOUR_COMMAND 2>&1) || echo "$out (exit code $?)" | tail -n 20 | ` +
-          // In a crontab, a percent sign ends the command.
-          `${reportFailure("A cron job failed")} ${url.replaceAll("%", "\\%")}`,
-      ),
+      values: [
+        ["With hubbub", crontabLine("0 3 * * *", `${run} -- YOUR_COMMAND`)],
+        [
+          "Or with curl",
+          crontabLine(
+            "0 3 * * *",
+            // The echo of some shells interprets the backslashes in the output.
+            `out=$(YOUR_COMMAND 2>&1) || printf '%s (exit code %s)' "$out" $? | tail -n 20 | ` +
+              `${reportFailure("A cron job failed")} ${url}`,
+          ),
+        ],
+      ],
       note: HINTS.sender.cronNote,
     },
     systemd: {

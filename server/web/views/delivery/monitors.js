@@ -23,7 +23,7 @@ import {
   pluralize,
 } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
-import { CURL } from "../channels/senders.js";
+import { CURL, crontabLine } from "../channels/senders.js";
 import { Chart } from "../chart.js";
 import {
   button,
@@ -431,17 +431,18 @@ class MonitorRow {
     if (!this.pingUrl) return [];
     const log = `${channel.replace(/^-|[^\p{L}\p{N}._-]/gu, "_")}.log`;
     const report = `${CURL} -o /dev/null --data-binary @${log} ${this.pingUrl}/$?`;
-    const command = `YOUR_COMMAND >${log} 2>&1; ${report}`;
+    /** @param {string} command */
+    const copyableJob = (command) => copyable(cron ? crontabLine(cron, command) : command);
     const zone = cron && ` ${HINTS.monitor.zone(tz ?? "UTC")}`;
     return [
       line("Ping URL", copyable(this.pingUrl), hint(HINTS.monitor.pingUrl)),
       kind === "ping" &&
         line(
           cron ? "Crontab" : "Command",
-          // In a crontab, a percent sign ends the command.
-          copyable(cron ? `${cron} ${command.replaceAll("%", "\\%")}` : command),
+          copyableJob(`hubbub run ${this.pingUrl} -- YOUR_COMMAND`),
           hint(HINTS.monitor.command, zone),
         ),
+      kind === "ping" && line("Or with curl", copyableJob(`YOUR_COMMAND >${log} 2>&1; ${report}`)),
     ];
   }
 
