@@ -84,6 +84,8 @@ impl Perform for Screen {
         match control {
             b'\r' => self.column = 0,
             0x08 => self.column = self.column.saturating_sub(1),
+            // Shift out and shift in, which `tput sgr0` writes for some terminals.
+            0x0e | 0x0f => {}
             _ => self.print(control.into()),
         }
     }
@@ -127,7 +129,7 @@ mod tests {
     #[test]
     fn whole_sequences_are_removed() {
         for (output, shown) in [
-            ("\x1b[1;38:5:9mü\x1b(B\x1b[m\x1b[K", "ü"),
+            ("\x1b[1;38:5:9mü\x1b(B\x1b[m\x0f\x1b[K", "ü"),
             ("\x1b[?25l\x1b[2 q\x1b7a\x1b8\x1b=\x1bc", "a"),
             ("\x1b]0;tïtle\x07a\x1bP1$r\x1b\\b\x1b_G\x1b\\", "ab"),
             ("\x1b]8;;https://x\x1b\\label\x1b]8;;\x1b\\", "label"),

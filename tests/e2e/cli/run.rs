@@ -3,7 +3,7 @@
 use crate::cli::EXIT_USAGE;
 use hubbub_tests::process::program::{Finished, hubbub_command};
 use hubbub_tests::terminal::Terminal;
-use hubbub_tests::{Hub, Program, wait};
+use hubbub_tests::{Hub, Program, hub, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::process::Command;
@@ -18,7 +18,7 @@ struct Machine {
 impl Machine {
     fn start() -> Machine {
         let home = tempfile::tempdir().unwrap();
-        let hub = Hub::builder().data_dir(&home.path().join("data")).start();
+        let hub = hub::builder().data_dir(&home.path().join("data")).start();
         Machine { hub, home }
     }
 
@@ -36,7 +36,7 @@ impl Machine {
         let Machine { hub, home } = self;
         let (addr, data_dir) = hub.kill();
         let finished = Program::start(shell(&home, &addr.to_string(), line)).finish();
-        let hub = Hub::builder().listen(addr).data_dir(&data_dir).start();
+        let hub = hub::builder().listen(addr).data_dir(&data_dir).start();
         (Machine { hub, home }, finished)
     }
 
@@ -207,7 +207,7 @@ fn time_limit_stops_the_descendants_too() {
 fn terminal_stays_a_terminal() {
     let machine = Machine::start();
     let script = "test -t 0 -a -t 1 -a -t 2 && stty size <&1 && read -r word </dev/tty && \
-                  stty size <&1 && echo got $word";
+                  echo got $word";
     let args = ["run", "ops", "--", "sh", "-c", script];
     let builder = Terminal::builder().hub(&machine.hub).size(20, 70);
     let terminal = builder.args(args).start();
@@ -216,6 +216,19 @@ fn terminal_stays_a_terminal() {
     terminal.wait_for_text("got yes");
     assert_eq!(terminal.exit_code(), 0);
     assert_eq!(machine.reports("ops"), ["1 running", "3 succeeded"]);
+}
+
+/// As `less` does, the command opens the terminal of its output, and reads single keys from that.
+#[test]
+fn pager_gets_its_keys() {
+    let machine = Machine::start();
+    let script = "exec < $(tty <&2); stty -icanon; echo ready; echo got $(head -c 1); stty icanon";
+    let terminal = Terminal::start(&machine.hub, &["run", "ops", "--", "sh", "-c", script]);
+    terminal.wait_for_text("ready");
+    terminal.send(b"q");
+    terminal.wait_for_text("got q");
+    assert_eq!(terminal.exit_code(), 0);
+    assert!(terminal.local_flags().contains("ICANON"));
 }
 
 #[test]

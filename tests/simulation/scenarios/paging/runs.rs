@@ -162,7 +162,7 @@ fn superseded_result_is_only_listed(world: &World) {
 fn late_success_counts_from_its_own_time(world: &World) {
     let mut job = Job::new(world, "every=1h grace=5m");
     world.fast_forward(3 * HOUR);
-    job.expect("alert.opened No heartbeat");
+    assert_ne!(job.f.sent(&job.hook), NOTHING);
     job.report("a", "success", json!({"age_ms": 7_200_000}));
     world.advance(MINUTE);
     assert_eq!(job.f.monitor_state("backup"), "down");

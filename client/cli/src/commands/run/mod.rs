@@ -6,6 +6,7 @@
 mod destination;
 mod output;
 mod process;
+mod pty;
 mod report;
 mod reporter;
 mod signals;

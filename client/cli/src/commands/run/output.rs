@@ -1,17 +1,16 @@
 //! Copies a command's output to ours, and keeps its end.
 //!
 //! The command writes to a pseudo-terminal where we write to a terminal, and otherwise to a pipe. It
-//! keeps our standard input and our controlling terminal, so keys and job control need no relay.
+//! keeps our standard input and our controlling terminal, so job control works as it does without us.
 
 use super::Event;
+use super::pty::{self, Relay};
 use super::tail::Tail;
 use hubbub_shared::clock;
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use rustix::pty::{self, OpenptFlags};
-use rustix::termios::{self, OptionalActions, OutputModes, Termios};
+use rustix::termios;
 use std::io::{self, IsTerminal};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::{Command, Stdio};
@@ -38,6 +37,8 @@ struct Stream {
     /// The other end of what the command writes to. Closing it makes the command's writes fail.
     source: Mutex<Option<Arc<OwnedFd>>>,
     target: BorrowedFd<'static>,
+    /// Set for a pseudo-terminal, until the copying starts.
+    relay: Mutex<Option<Relay>>,
     tail: Mutex<Tail>,
     /// When the command has ended.
     ended_at: OnceLock<Instant>,
@@ -59,9 +60,10 @@ impl Output {
     }
 
     fn add_stream(&mut self, target: BorrowedFd<'static>) -> io::Result<OwnedFd> {
-        let (source, writer) = open_pty(target).or_else(|_| open_pipe())?;
+        let (source, writer) = pty::open(target).or_else(|_| open_pipe())?;
         rustix::io::ioctl_fionbio(&source, true)?;
         self.streams.push(Arc::new(Stream {
+            relay: Mutex::new(Relay::new(source.as_fd(), target)),
             source: Mutex::new(Some(source.into())),
             target,
             tail: Mutex::default(),
@@ -111,7 +113,7 @@ impl Stream {
     /// Copies the stream until it ends. Fails if output is lost that somebody wanted.
     fn copy(&self) -> io::Result<()> {
         let source = self.source.lock().clone().expect("it is copied once");
-        let mut modes = termios::tcgetattr(&source).ok();
+        let mut relay = self.relay.lock().take();
         let mut buffer = vec![0; CHUNK_BYTES];
         // What the command has left in the stream at its end.
         let mut unread: Option<u64> = None;
@@ -125,23 +127,19 @@ impl Stream {
                     return hand_over(&source, self.target);
                 }
             }
-            let chunk = match rustix::io::read(&source, &mut buffer[..]) {
+            let result = rustix::io::read(&source, &mut buffer[..]);
+            if let Some(relay) = &mut relay {
+                relay.pass_on_modes(source.as_fd());
+            }
+            let chunk = match result {
                 Err(Errno::AGAIN | Errno::INTR) => {
-                    let mut readable = [PollFd::new(&source, PollFlags::IN)];
-                    let _ = poll(&mut readable, Some(&IDLE_CHECK));
-                    &[][..]
+                    wait_for_output(source.as_fd(), relay.as_mut());
+                    continue;
                 }
                 // A pseudo-terminal ends with EIO.
-                Ok(0) | Err(_) => {
-                    self.mirror_modes(&source, &mut modes);
-                    return Ok(());
-                }
+                Ok(0) | Err(_) => return Ok(()),
                 Ok(length) => &buffer[..length],
             };
-            self.mirror_modes(&source, &mut modes);
-            if chunk.is_empty() {
-                continue;
-            }
 
             unread = unread.map(|unread| unread.saturating_sub(chunk.len() as u64));
             self.tail.lock().push(chunk);
@@ -149,23 +147,9 @@ impl Stream {
                 Ok(()) => {}
                 // The reader has left, as `head` does, or the terminal has been closed.
                 Err(Errno::PIPE) => return Ok(()),
-                Err(Errno::IO) if modes.is_some() => return Ok(()),
+                Err(Errno::IO) if relay.is_some() => return Ok(()),
                 Err(error) => return Err(error.into()),
             }
-        }
-    }
-
-    /// Passes on the modes that the command has given its pseudo-terminal since they were `known`.
-    /// A program such as `top` sets them on its output, and expects them to govern its input.
-    fn mirror_modes(&self, source: &OwnedFd, known: &mut Option<Termios>) {
-        if let Some(known) = known
-            && let Ok(mut modes) = termios::tcgetattr(source)
-            && (modes.local_modes, modes.input_modes, modes.output_modes)
-                != (known.local_modes, known.input_modes, known.output_modes)
-        {
-            *known = modes.clone();
-            modes.output_modes.insert(OutputModes::OPOST);
-            let _ = termios::tcsetattr(self.target, OptionalActions::Now, &modes);
         }
     }
 }
@@ -180,30 +164,28 @@ fn is_same_file(first: BorrowedFd<'_>, second: BorrowedFd<'_>) -> io::Result<boo
     Ok((first.st_dev, first.st_ino) == (second.st_dev, second.st_ino))
 }
 
+/// Waits until `source` is readable, for at most [`IDLE_CHECK`]. Relays keys meanwhile.
+fn wait_for_output(source: BorrowedFd<'_>, relay: Option<&mut Relay>) {
+    let output = PollFd::new(&source, PollFlags::IN);
+    let Some(keyboard) = relay.and_then(Relay::wanted_keyboard) else {
+        let _ = poll(&mut [output], Some(&IDLE_CHECK));
+        return;
+    };
+    let mut fds = [output, PollFd::new(&keyboard, PollFlags::IN)];
+    let _ = poll(&mut fds, Some(&IDLE_CHECK));
+    let mut keys = [0; 256];
+    if fds[1].revents().contains(PollFlags::IN)
+        && let Ok(length) = rustix::io::read(keyboard, &mut keys[..])
+    {
+        let _ = rustix::io::write(source, &keys[..length]);
+    }
+}
+
 /// Returns `true` if no process can write to `source` any longer.
 fn is_closed(source: BorrowedFd<'_>) -> bool {
     let mut fds = [PollFd::new(&source, PollFlags::IN)];
     let _ = poll(&mut fds, Some(&Timespec::default()));
     fds[0].revents().contains(PollFlags::HUP)
-}
-
-/// Returns the master and the slave of a pseudo-terminal like `terminal`. Fails if that is none.
-fn open_pty(terminal: BorrowedFd<'_>) -> io::Result<(OwnedFd, OwnedFd)> {
-    let mut modes = termios::tcgetattr(terminal)?;
-    let master = pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY)?;
-    rustix::io::fcntl_setfd(&master, rustix::io::FdFlags::CLOEXEC)?;
-    pty::grantpt(&master)?;
-    pty::unlockpt(&master)?;
-    let flags = OFlags::WRONLY | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let slave = rustix::fs::open(pty::ptsname(&master, Vec::new())?, flags, Mode::empty())?;
-    // No keys arrive here. A pager that cannot open this terminal to read them uses `/dev/tty`.
-    let _ = rustix::fs::fchmod(&slave, Mode::WUSR);
-
-    // The real terminal adds the carriage returns.
-    modes.output_modes.remove(OutputModes::OPOST);
-    termios::tcsetattr(&slave, OptionalActions::Now, &modes)?;
-    termios::tcsetwinsize(&slave, termios::tcgetwinsize(terminal)?)?;
-    Ok((master, slave))
 }
 
 fn open_pipe() -> io::Result<(OwnedFd, OwnedFd)> {

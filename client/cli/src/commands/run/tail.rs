@@ -13,7 +13,7 @@ const MAX_KEPT_LINES: usize = 100;
 /// How much of the end of a line is kept, in bytes. That has the last state of a progress bar.
 const MAX_LINE_BYTES: usize = 2 << 10;
 /// The size at which the rest is discarded. Doing so rarely keeps a fast command fast.
-const MAX_BUFFER_BYTES: usize = 512 << 10;
+const MAX_BUFFER_BYTES: usize = 384 << 10;
 
 /// The end of one stream.
 #[derive(Default)]
@@ -25,7 +25,10 @@ pub(super) struct Tail {
 impl Tail {
     pub(super) fn push(&mut self, chunk: &[u8]) {
         self.written_at = Some(clock::now());
-        self.bytes.extend_from_slice(chunk);
+        match memchr::memchr(b'\n', chunk) {
+            None => self.bytes.extend_from_slice(end_of_line(chunk)),
+            Some(_) => self.bytes.extend_from_slice(chunk),
+        }
         if self.bytes.len() > MAX_BUFFER_BYTES {
             let kept = self.kept();
             self.bytes.clear();
