@@ -454,6 +454,7 @@
 /**
  * @typedef {object} LookupReply
  * @property {string} channel
+ * @property {boolean} [has_job_monitor]
  * @property {string} [summary]
  * @property {string} [warning]
  * @property {Array<Warning>} [warnings]
