@@ -1,8 +1,9 @@
-//! Aligned text tables. Cells are escaped, so that text from other clients cannot control the
-//! terminal.
+//! Aligned text tables. Cells are rendered and escaped, so that text from other clients cannot
+//! control the terminal.
 
 use crate::style::Style;
 use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::terminal;
 use std::fmt::Display;
 use unicode_width::UnicodeWidthStr;
 
@@ -53,7 +54,7 @@ impl<'a, T> Table<'a, T> {
 
     fn column(mut self, title: &str, cells: Vec<String>, align: Align) -> Self {
         let mut column = vec![title.to_owned()];
-        column.extend(cells.iter().map(|cell| escape_text(cell)));
+        column.extend(cells.iter().map(|cell| displayed(cell)));
         let width = column.iter().map(|cell| cell.width()).max().unwrap_or(0);
 
         for (line, cell) in self.lines.iter_mut().zip(&column) {
@@ -65,6 +66,10 @@ impl<'a, T> Table<'a, T> {
         }
         self
     }
+}
+
+fn displayed(text: &str) -> String {
+    escape_text(&terminal::render(text))
 }
 
 /// Formats an optional value as a cell, with `-` for `None`.
@@ -86,7 +91,7 @@ pub fn key_values(pairs: &[(&str, Option<String>)], style: Style) -> String {
     let mut out = String::new();
     for (key, value) in pairs {
         let key = format!("{:<width$}", format!("{key}:"));
-        let line = format!("{} {}", style.dim(&key), escape_text(value));
+        let line = format!("{} {}", style.dim(&key), displayed(value));
         out.push_str(line.trim_end());
         out.push('\n');
     }
@@ -115,7 +120,7 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_cells_escaped() {
-        let rows = [("bob", 7, "a\x1b[2J"), ("somebody", 1234, "")];
+        let rows = [("bob", 7, "a\x1b[2J\x07"), ("somebody", 1234, "")];
         let empty = Table::new(&rows[..0]).left("NAME", |row| row.0);
         assert_eq!(empty.render(Style::PLAIN), "");
         let table = Table::new(&rows)
@@ -124,7 +129,7 @@ mod tests {
             .left("TOPIC", |row| row.2);
         assert_eq!(
             table.render(Style::PLAIN),
-            "NAME         N  TOPIC\nbob          7  a\\x1b[2J\nsomebody  1234\n"
+            "NAME         N  TOPIC\nbob          7  a\\x07\nsomebody  1234\n"
         );
     }
 
