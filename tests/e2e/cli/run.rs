@@ -142,7 +142,9 @@ fn commands_start_as_in_a_shell() {
 
     let line = "echo 'echo $1' > job; chmod +x job; $hubbub run ops -- ./job --help";
     assert_eq!(machine.run(line).ok(), "--help\n");
-    machine.run("$hubbub run 'a b' -- true").failed(EXIT_USAGE);
+    machine
+        .run("$hubbub run 'ops.>' -- true")
+        .failed(EXIT_USAGE);
 }
 
 #[test]
@@ -167,6 +169,7 @@ fn background_process_neither_delays_the_end_nor_loses_its_output() {
 #[test]
 fn signals_reach_the_command_and_its_death_is_passed_on() {
     let machine = Machine::start();
+    machine.hub.operator().call("create ops").ok();
     for (signal, report) in [
         (Signal::TERM, "4 failed"),
         (Signal::HUP, "4 failed"),
@@ -234,6 +237,7 @@ fn pager_gets_its_keys() {
 #[test]
 fn ctrl_c_notifies_nobody_whatever_the_exit_code() {
     let machine = Machine::start();
+    machine.hub.operator().call("create ops").ok();
     let script = "trap 'exit 3' INT; echo ready; while :; do sleep 0.05; done";
     let terminal = Terminal::start(&machine.hub, &["run", "ops", "--", "sh", "-c", script]);
     terminal.wait_for_text("ready");

@@ -22,6 +22,7 @@ const RETRY_TIMEOUT: &str = "1500ms";
 
 const SUBCOMMANDS: &[&str] = &[
     "pub",
+    "run",
     "sub",
     "msg",
     "request",

@@ -8,7 +8,7 @@ use crate::commands::login;
 use hubbub_client::{Code, Error};
 use hubbub_console::connect::{Globals, OnDisconnect};
 use hubbub_console::exit::Failure;
-use hubbub_console::output::print_notice;
+use hubbub_console::output::{print_error, print_notice};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use std::io;
@@ -136,7 +136,7 @@ impl Courier {
                 Err(error) if is_final(&error) => {
                     let title = escape_text(&entry.report.title);
                     let reason = self.globals.add_permission_hint(error.into()).message;
-                    print_notice(&format!("the result of {title} was refused: {reason}"));
+                    print_error(&format!("the result of {title} was refused: {reason}"));
                     entries.remove(index).remove();
                 }
                 // One channel's quota must not hold up the results for the others.
