@@ -117,6 +117,7 @@ impl Stream {
         let mut buffer = vec![0; CHUNK_BYTES];
         // What the command has left in the stream at its end.
         let mut unread: Option<u64> = None;
+        let mut is_drained = true;
         loop {
             if let Some(ended_at) = self.ended_at.get() {
                 let count = || rustix::io::ioctl_fionread(&source).unwrap_or(0);
@@ -127,15 +128,17 @@ impl Stream {
                     return hand_over(&source, self.target);
                 }
             }
+            // A short read has emptied the stream, so another would only fail.
+            if is_drained {
+                wait_for_output(source.as_fd(), relay.as_mut());
+            }
             let result = rustix::io::read(&source, &mut buffer[..]);
+            is_drained = result != Ok(CHUNK_BYTES);
             if let Some(relay) = &mut relay {
                 relay.pass_on_modes(source.as_fd());
             }
             let chunk = match result {
-                Err(Errno::AGAIN | Errno::INTR) => {
-                    wait_for_output(source.as_fd(), relay.as_mut());
-                    continue;
-                }
+                Err(Errno::AGAIN | Errno::INTR) => continue,
                 // A pseudo-terminal ends with EIO.
                 Ok(0) | Err(_) => return Ok(()),
                 Ok(length) => &buffer[..length],
