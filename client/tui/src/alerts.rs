@@ -4,9 +4,9 @@
 use hubbub_client::conversation::PageEvent;
 use hubbub_client::delivery::AlertReply;
 use hubbub_client::{Client, Error};
-use hubbub_console::ansi::plain_text;
 use hubbub_console::exit::Failure;
 use hubbub_shared::duration;
+use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::{pluralize, quoted, split_arguments};
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::{self, AlertState};
@@ -35,10 +35,10 @@ pub(crate) fn page_lines(page: &PageEvent) -> [String; 2] {
     if !page.choices.is_empty() {
         let command = |choice| format!("/answer {} {choice}", page.alert_id);
         let commands = Vec::from_iter(page.choices.iter().map(command)).join(" or ");
-        let question = format!("QUESTION in {channel}: {}", plain_text(&page.summary));
+        let question = format!("QUESTION in {channel}: {}", terminal::render(&page.summary));
         return [question, format!("answer with {commands}")];
     }
-    let mut summary = format!("PAGE in {channel}: {}", plain_text(&page.summary));
+    let mut summary = format!("PAGE in {channel}: {}", terminal::render(&page.summary));
     if page.more > 0 {
         summary += &format!(" (and {}; see /alerts)", pluralize(page.more, "more alert"));
         return [summary, format!("acknowledge with {ACK_PAGES}")];

@@ -13,6 +13,7 @@ pub mod headers;
 pub mod id;
 pub mod mentions;
 pub mod notification;
+pub mod run;
 pub mod update;
 
 pub use encode::push_batch;

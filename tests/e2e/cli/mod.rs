@@ -17,6 +17,7 @@ mod queries;
 mod questions;
 mod reconnect;
 mod resume;
+mod run;
 mod scenarios;
 mod schedules;
 mod serve;

@@ -32,6 +32,7 @@ mod reports;
 mod retries;
 mod rotations;
 mod routes;
+mod runs;
 mod self_check;
 mod senders;
 mod services;
