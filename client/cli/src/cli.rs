@@ -64,11 +64,11 @@ pub(crate) enum CliCommand {
     /// Publish a message, or each line of standard input
     #[command(alias = "publish")]
     Pub(Box<publish::PubArgs>),
-    /// Run a command, and report how it ends
-    Run(run::RunArgs),
     /// Print incoming messages, or run a command for each
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
+    /// Run a command, and report how it ends
+    Run(run::RunArgs),
     /// Send a direct message to a person or client
     Msg(direct::MsgArgs),
     /// Replace the text of a message that you sent
@@ -363,7 +363,10 @@ const HELP_HEADINGS: [(&str, &str); 6] = [
 /// Commands that share a row so that `--help` fits on one screen, as (names, description). Commands
 /// that share a row must be adjacent in [`CliCommand`].
 const COMBINED_ROWS: &[(&str, &str)] = &[
-    ("pub, run", "Publish a message, or the result of a command"),
+    (
+        "pub, sub, run",
+        "Publish, subscribe, or report the end of a command",
+    ),
     (
         "msg, edit, redact",
         "Send a direct message; edit or delete a message",

@@ -221,6 +221,25 @@ fn terminal_stays_a_terminal() {
     assert_eq!(machine.reports("ops"), ["1 running", "3 succeeded"]);
 }
 
+#[test]
+fn success_from_a_terminal_reaches_the_phone_of_whoever_started_it() {
+    let hub = Hub::start();
+    let mut ann = hub.operator();
+    ann.call("account add ann role=admin").ok();
+    let created = ann.call("token create ann");
+    let token = created.json()["token"].as_str().unwrap();
+    ann.call(&format!("login {token}")).ok();
+    let added = ann.call("contact add ntfy");
+    let (_, topic) = (added.json()["topic_url"].as_str().unwrap().rsplit_once('/')).unwrap();
+    let mut phone = hub.stream(&format!("/{topic}/json"), &[]);
+
+    let terminal = Terminal::start(&hub, &["--token", token, "run", "builds", "--", "true"]);
+    assert_eq!(terminal.exit_code(), 0);
+    let mut lines = std::iter::repeat_with(|| phone.expect_line());
+    let notification = lines.find(|line| line.contains("builds")).unwrap();
+    assert!(notification.contains("succeeded"), "{notification}");
+}
+
 /// As `less` does, the command opens the terminal of its output, and reads single keys from that.
 #[test]
 fn pager_gets_its_keys() {

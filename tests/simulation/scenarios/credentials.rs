@@ -254,6 +254,9 @@ fn each_kind_of_credential_may_use_exactly_its_commands(world: &World) {
             }
             let reply = match line {
                 "import" => client.call_json(json!({"op": "import", "messages": []})),
+                "ask" => client
+                    .call_json(json!({"op": "ask", "channel": "ops", "text": "?", "once": ""})),
+                "await" => client.call_json(json!({"op": "await", "channel": "ops", "key": "k"})),
                 _ => client.call(line),
             };
             if encoding == Encoding::Text {

@@ -89,6 +89,8 @@ impl Selection {
         // Patterns may overlap.
         let mut seen = HashSet::new();
         alerts.retain(|alert| seen.insert(alert.id));
+        // An acknowledgment would stop the escalation of a question that still needs its answer.
+        alerts.retain(|alert| alert.question.is_none() || filter != AlertFilter::Open);
         if !self.include_others {
             let others: Vec<_> = alerts.extract_if(.., |alert| !alert.mine).collect();
             print_left(&others);

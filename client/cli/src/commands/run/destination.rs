@@ -74,7 +74,7 @@ impl Connection {
         match &report.destination {
             Destination::PingUrl(url) => {
                 let target = ping_target(url, report, later)?;
-                self.options.ping_monitor(&target, &report.text()).await
+                self.options.ping_monitor(&target, &report.text(None)).await
             }
             Destination::Channel(name) => {
                 let client = match &self.client {
@@ -131,6 +131,11 @@ async fn publish(client: &Client, name: &str, report: &Report, later: Later) -> 
         Outcome::Running | Outcome::Interrupted => ("1", Some("log")),
     };
 
+    // A mention reaches the person who has started the command, whatever they follow.
+    let starter = client
+        .account()
+        .filter(|_| report.is_from_terminal && ping.is_none());
+
     let id = report.id.to_string();
     let details = report.details(is_superseded).to_json();
     let mut headers = BTreeMap::from([
@@ -145,7 +150,7 @@ async fn publish(client: &Client, name: &str, report: &Report, later: Later) -> 
     }
     let arguments = json!({
         "channel": found.channel,
-        "data": report.text(),
+        "data": report.text(starter.as_deref()),
         "headers": headers,
         "once": format!("{id}-{}", signal(report.outcome)),
     });

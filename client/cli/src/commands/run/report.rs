@@ -113,8 +113,12 @@ impl Report {
         matches!(self.outcome, Outcome::Success | Outcome::Failure)
     }
 
-    pub(super) fn text(&self) -> String {
+    /// Returns the message's text, which mentions the account `starter`.
+    pub(super) fn text(&self, starter: Option<&str>) -> String {
         let mut text = self.summary.clone();
+        if let Some(name) = starter {
+            text += &format!(" for @{name}");
+        }
         if self.is_late {
             text += &format!(", at {} (reported late)", Rfc3339::new(self.at).as_str());
         }
