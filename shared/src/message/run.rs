@@ -19,6 +19,9 @@ pub struct RunReport {
     /// The time limit of a run that has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_ms: Option<u64>,
+    /// Whether the run has failed. Such a report is no sign of life.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
     /// Whether the sender has a later result of the same job.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_superseded: bool,
@@ -28,6 +31,11 @@ impl RunReport {
     /// Returns `None` if the [`RUN`] header is absent or invalid.
     pub fn from_headers(headers: &Headers<'_>) -> Option<RunReport> {
         serde_json::from_str(&headers.get(RUN)?).ok()
+    }
+
+    /// Returns `true` if this reports the start of a run.
+    pub fn is_start(&self) -> bool {
+        self.duration_ms.is_none()
     }
 
     /// Returns the value of the [`RUN`] header.

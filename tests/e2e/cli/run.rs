@@ -240,6 +240,40 @@ fn success_from_a_terminal_reaches_the_phone_of_whoever_started_it() {
     assert!(notification.contains("succeeded"), "{notification}");
 }
 
+#[test]
+fn android_app_gets_only_the_result_so_that_it_rings() {
+    let machine = Machine::start();
+    let agent = "User-Agent: ntfy/1.16.0 (play; Android 13; SDK 33)";
+    let mut app = machine.hub.stream("/ops/json", &[agent]);
+    app.expect_line();
+    machine.run("$hubbub run ops -- false");
+    assert!(app.expect_line().contains("failed with exit status 1"));
+}
+
+#[test]
+fn failure_is_no_sign_of_life() {
+    let machine = Machine::start();
+    let mut operator = machine.hub.operator();
+    operator
+        .call("monitor add sync kind=activity every=1h")
+        .ok();
+    assert_eq!(machine.run("$hubbub run sync -- false").code, Some(1));
+    assert_eq!(
+        operator.call("monitors").json()["monitors"][0]["state"],
+        "new"
+    );
+    machine.run("$hubbub run sync -- true").ok();
+    hubbub_tests::wait::until("the success to count", || {
+        (operator.call("monitors").json()["monitors"][0]["state"] == "up").then_some(())
+    });
+}
+
+#[test]
+fn time_limit_ends_with_the_command() {
+    let line = "$hubbub run ops --timeout 2s -- seq 20000 | (sleep 3; wc -l)";
+    assert_eq!(Machine::start().run(line).ok().trim(), "20000");
+}
+
 /// As `less` does, the command opens the terminal of its output, and reads single keys from that.
 #[test]
 fn pager_gets_its_keys() {

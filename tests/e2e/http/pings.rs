@@ -263,5 +263,5 @@ fn long_utf16_body_keeps_its_end() {
     assert_eq!(hub.http(&format!("POST {path}"), &[], body).body, "OK");
     let message = last_message(&hub, "ops");
     let text = message["data"].as_str().unwrap();
-    assert!(text.starts_with('…') && text.ends_with("copied\r\nBüro"));
+    assert!(text.starts_with('…') && text.ends_with("copied\nBüro"));
 }

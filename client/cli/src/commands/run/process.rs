@@ -1,6 +1,6 @@
 //! Runs the command, in our process group, and decides how it has ended.
 
-use super::output::{self, Output};
+use super::output::Output;
 use super::report::Outcome;
 use super::{Event, signals, tail, tree};
 use hubbub_console::output::print_error;
@@ -124,9 +124,8 @@ fn supervise(
             Ok(Event::Exited(status)) => {
                 observed.exit = Some((status, clock::now()));
                 output.finish();
-                if observed.is_timed_out || observed.is_hurried() {
-                    deadline = Some(clock::now() + HURRIED_COPY_TIME);
-                }
+                let is_stopped = observed.is_timed_out || observed.is_hurried();
+                deadline = is_stopped.then(|| clock::now() + HURRIED_COPY_TIME);
             }
             Ok(Event::Copied(result)) => {
                 open_streams -= 1;
@@ -167,7 +166,7 @@ impl Observed {
         if signal.asks_for_the_end() {
             self.hurried_at = Some(clock::now());
         }
-        if signal.number == SIGINT {
+        if signal.number == SIGINT && signal.is_from_keyboard {
             self.interrupted_at = Some(clock::now());
         }
     }
@@ -185,7 +184,7 @@ impl Observed {
         let is_interrupted = |status: ExitStatus| {
             let says_so =
                 status.signal() == Some(SIGINT) || status.code() == Some(EXIT_INTERRUPTED);
-            self.interrupted_at.is_some_and(is_recent) || says_so && output::has_terminal()
+            self.interrupted_at.is_some_and(is_recent) || says_so
         };
 
         let (status, outcome, summary) = match (result, self.write_error) {

@@ -134,6 +134,7 @@ impl Report {
             age_ms: clock::timestamp().since(self.at).as_millis() as u64,
             duration_ms: self.duration_ms,
             limit_ms: self.limit_ms,
+            has_failed: self.outcome == Outcome::Failure,
             is_superseded,
         }
     }

@@ -14,6 +14,7 @@ use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::is_probe_reading;
 use hubbub_shared::message::id::MessageId;
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, Notification};
+use hubbub_shared::message::run::RunReport;
 use hubbub_shared::protocol::limits::MAX_STREAM_FILTERS;
 use parking_lot::RwLock;
 use std::borrow::Cow;
@@ -38,6 +39,9 @@ struct MessageFilter {
     priorities: Vec<u8>,
     /// The message must have all of these tags.
     tags: Vec<String>,
+    /// Whether the message must not be the start of a run. The app on Android never rings for a
+    /// replacement, which the run's result would be.
+    hides_starts: bool,
 }
 
 /// A reference to a registered filter. The filter is removed when its last handle is dropped.
@@ -66,6 +70,8 @@ impl FilterHandle {
             title: title.map(String::from),
             priorities: priorities.collect::<Result<_, _>>()?,
             tags: Vec::from_iter(split_list(&tags.unwrap_or_default()).map(String::from)),
+            hides_starts: (request.header("user-agent"))
+                .is_some_and(|agent| agent.starts_with("ntfy/") && agent.contains("Android")),
         };
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
             let message =
@@ -130,6 +136,10 @@ pub(super) fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
         return false;
     };
 
+    let report = || RunReport::from_headers(&Headers::trusted(message.headers));
+    if filter.hides_starts && report().is_some_and(|report| report.is_start()) {
+        return false;
+    }
     let fields = FilterFields::from_message(message);
 
     // One byte of text takes at most six bytes as a JSON escape, and the quotes add two. A payload

@@ -228,11 +228,13 @@ async fn read_end(body: &mut RequestBody, max_bytes: usize) -> (Vec<u8>, Result<
 /// Decodes `bytes`, and keeps about the last `max_bytes`.
 fn end_of_text(bytes: &[u8], max_bytes: usize) -> String {
     let mut text = lossy::decode(bytes);
-    if text.len() > max_bytes {
+    let is_long = text.len() > max_bytes;
+    if is_long {
         text = terminal::render(&text).into_owned().into();
     }
+    // The start of a long body may be missing, however short its rendering is.
     match text.ceil_char_boundary(text.len().saturating_sub(max_bytes)) {
-        0 => text.trim().to_owned(),
+        0 if !is_long => text.trim().to_owned(),
         start => format!("…{}", text[start..].trim_end()),
     }
 }

@@ -30,6 +30,8 @@ pub(super) struct Updates<'a> {
     table: &'a DeliveryTable,
     channel: &'a str,
     series: BTreeMap<String, Series>,
+    /// Whether any of them was unknown.
+    has_new: bool,
     /// The latest change to each notification in a private topic.
     changes: BTreeMap<(DestinationId, MessageId), Change<'a>>,
 }
@@ -48,6 +50,7 @@ impl<'a> Updates<'a> {
             table,
             channel,
             series: BTreeMap::new(),
+            has_new: false,
             changes: BTreeMap::new(),
         }
     }
@@ -79,6 +82,7 @@ impl<'a> Updates<'a> {
             at: envelope.at,
         };
         let replaced = series.latest.replace(version);
+        self.has_new |= replaced.is_none();
         let is_news = replaced.is_none_or(|replaced| version.notifies_again(replaced));
         let is_removal = control_event(&headers).is_some();
 
@@ -148,7 +152,12 @@ impl<'a> Updates<'a> {
                 .encode(Some(self.channel), change.item.item());
             write(transaction, destination, &[job], wakeups)?;
         }
-        series::save(transaction.lock_hub()?, &self.series)
+        let transaction = transaction.lock_hub()?;
+        series::save(transaction, &self.series)?;
+        if self.has_new {
+            series::trim(transaction)?;
+        }
+        Ok(())
     }
 }
 

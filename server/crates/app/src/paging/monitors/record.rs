@@ -53,8 +53,12 @@ impl Source {
 
     /// Returns `true` if an activity monitor takes a message from this source as a reading.
     pub(crate) fn is_reading(self, item: &Item<'_>) -> bool {
-        let signal = Headers::trusted(item.headers);
-        self != Source::Other && signal.get(HEARTBEAT).is_none_or(|it| it == "success")
+        let headers = Headers::trusted(item.headers);
+        self != Source::Other
+            && headers
+                .get(HEARTBEAT)
+                .is_none_or(|signal| signal == "success")
+            && !RunReport::from_headers(&headers).is_some_and(|report| report.has_failed)
     }
 }
 
@@ -121,7 +125,7 @@ pub(crate) fn messages(
             (Some("start"), Source::Ping) => Signal::Start,
             (Some("success"), Source::Ping) => Signal::Success,
             (Some("log"), _) if RunReport::from_headers(&headers).is_some() => Signal::Interruption,
-            (Some("success") | None, Source::Program) => Signal::Activity,
+            (_, Source::Program) if source.is_reading(item) => Signal::Activity,
             _ => continue,
         };
         change.is_urgent |= state::record(monitor, signal, item, reported_at);

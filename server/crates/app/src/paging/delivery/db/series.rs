@@ -44,7 +44,7 @@ pub(crate) fn load(sql: &mut dyn HubLock, id: &str) -> Result<Series, Error> {
     Ok(json.map_or_default(|json| serde_json::from_str(&json).unwrap_or_default()))
 }
 
-/// Stores series by their IDs, and forgets the least recently updated ones beyond [`MAX_SERIES`].
+/// Stores series by their IDs.
 pub(crate) fn save(sql: &mut dyn HubLock, all: &BTreeMap<String, Series>) -> Result<(), Error> {
     let encode = |series| serde_json::to_string(series).expect("plain fields serialize to JSON");
     let encoded = Vec::from_iter(all.values().map(encode));
@@ -54,8 +54,12 @@ pub(crate) fn save(sql: &mut dyn HubLock, all: &BTreeMap<String, Series>) -> Res
         ..NewJob::default()
     });
     let queue: QueueId = queue::open(sql, QUEUE)?;
-    queue::enqueue(sql, queue, &Vec::from_iter(rows))?;
+    queue::enqueue(sql, queue, &Vec::from_iter(rows)).map(drop)
+}
 
+/// Forgets the least recently updated series beyond [`MAX_SERIES`].
+pub(crate) fn trim(sql: &mut dyn HubLock) -> Result<(), Error> {
+    let queue: QueueId = queue::open(sql, QUEUE)?;
     let delete = "DELETE FROM job WHERE queue = $1 AND due_ms <
         (SELECT due_ms FROM job WHERE queue = $1 ORDER BY due_ms DESC LIMIT 1 OFFSET $2)";
     sql.execute(delete, &[&queue, &MAX_SERIES]).map(drop)
