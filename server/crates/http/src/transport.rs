@@ -168,6 +168,20 @@ impl Transport {
 }
 
 impl SharedSocket {
+    /// Returns `true` if the client has closed its side of the connection, which hyper does not
+    /// notice during a request. This discards input, so no further request may be served.
+    pub(super) fn has_hung_up(&self) -> bool {
+        let mut discarded = take_read_buffer();
+        let result = self
+            .stream()
+            .and_then(|stream| stream.try_read(&mut discarded));
+        return_read_buffer(discarded);
+        match result {
+            Ok(len) => len == 0,
+            Err(error) => error.kind() != ErrorKind::WouldBlock,
+        }
+    }
+
     /// Sends the coalesced responses.
     pub(super) fn poll_drain(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let coalesced = &mut *self.coalesced.lock();

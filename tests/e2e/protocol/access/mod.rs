@@ -207,7 +207,8 @@ fn http_api_enforces_same_permissions() {
     let mut checked = 0;
     for spec in COMMANDS
         .iter()
-        .filter(|spec| spec.encodings != Encodings::TextOnly && spec.name != "password")
+        .filter(|spec| spec.encodings != Encodings::TextOnly)
+        .filter(|spec| !matches!(spec.name, "password" | "ask"))
     {
         let (example, allowed) = permission_matrix(spec.name);
         let mut command = match spec.name {

@@ -9,6 +9,7 @@ simulate!(
     only_an_answer_by_a_person_ends_the_wait_with_a_choice,
     first_answer_counts_and_the_others_see_it,
     question_outlasts_an_outage_but_not_its_asker,
+    question_ends_with_its_request,
     question_expires_and_escalates_like_an_alert,
     questions_are_neither_bundled_nor_counted,
     question_to_one_person_is_theirs_alone,
@@ -267,6 +268,21 @@ fn question_outlasts_an_outage_but_not_its_asker(world: &World) {
     assert!(text(&wait(&mut team.ci, &alert)["summary"]).contains("its asker had gone"));
 }
 
+fn question_ends_with_its_request(world: &World) {
+    let mut team = Team::start(world);
+    let mut socket = team.f.hub.socket();
+    socket.send(format!(
+        "POST /v1/ask/deploys HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\n\
+         Content-Length: 3\r\n\r\nGo?",
+        team.ci_token
+    ));
+    world.advance(35 * SECOND);
+    assert_eq!(team.f.unresolved().len(), 1);
+    drop(socket);
+    world.advance(10 * SECOND);
+    assert_eq!(team.f.unresolved(), NOTHING);
+}
+
 fn question_expires_and_escalates_like_an_alert(world: &World) {
     let mut team = Team::start(world);
     let bob = team.f.person("bob");
@@ -347,6 +363,7 @@ fn question_that_nobody_would_get_fails_at_once(world: &World) {
     let mut team = Team::start(world);
     team.f.run("account add bob role=member");
     team.f.run("silence deploys 2h");
+    team.f.webhook(">", "log", "");
     for recipient in ["deploys", "other", "@bob"] {
         let (_, error) = team
             .f

@@ -14,7 +14,7 @@ use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::delivery::AlertReply;
 use hubbub_shared::{Code, Op, ProtocolError, clock};
-use hyper::StatusCode;
+use hyper::{StatusCode, header};
 use serde_json::json;
 use std::time::Duration;
 
@@ -42,8 +42,10 @@ impl HttpSession {
         let deadline = clock::now() + expires_at.map_or_default(|at| at.since(clock::timestamp()));
         while reply.alert.resolved_at.is_none() {
             let (channel, key) = (&reply.alert.channel, &reply.alert.key);
-            let arguments = json!({ "op": "await", "channel": channel, "key": key }).to_string();
-            match self.run_for_alert(Op::Await, arguments).await? {
+            let has_gone = self.socket.has_hung_up();
+            let arguments =
+                json!({ "op": "await", "channel": channel, "key": key, "withdraw": has_gone });
+            match self.run_for_alert(Op::Await, arguments.to_string()).await? {
                 Ok(latest) => reply = latest,
                 // The question outlasts an outage of the database, so its asker must too.
                 Err(error) if is_transient(&error) && clock::now() < deadline => {
@@ -68,7 +70,9 @@ impl HttpSession {
             let text = answer.unwrap_or(&reply.feedback.summary);
             response::ok(TEXT, format!("{text}\n"))
         };
-        Ok(response.with_status(status))
+        Ok(response
+            .with_status(status)
+            .with_header(header::CONNECTION, "close"))
     }
 
     /// Runs a command, which is given as JSON. The inner error is the command's own.

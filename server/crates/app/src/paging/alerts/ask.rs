@@ -1,8 +1,9 @@
 //! The commands `ask`, `await` and `answer`.
 
+use super::answers::{self, credential_of};
 use super::commands::{AlertChange, describe, may_know};
-use super::db::{self, Alert, AlertId};
-use super::question::{self, Question, QuestionStep, credential_of};
+use super::db::{self, Alert, AlertId, NewDelivery};
+use super::question::{Question, QuestionStep};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::arguments;
 use crate::paging::delivery::Skip;
@@ -96,18 +97,23 @@ pub(crate) async fn ask(call: Arc<OwnedCall>) -> Result<Reply> {
 
     let read = call.query(move |sql, call| {
         let alert = find_own(sql, call, &channel, &key)?;
-        Ok((pages_anybody(sql, call, &alert)?, alert))
+        Ok((db::recipients(sql, alert.id)?, alert))
     });
-    let (is_paging, alert) = read.await?;
+    let (notified, alert) = read.await?;
     let mut reply = describe_question(&call, &alert, published.is_none());
-    if let Some(published) = published.filter(|_| !is_paging) {
+    if let Some(published) = published.filter(|_| !pages_anybody(&call, &alert, &notified)) {
         let reason = why_unheard(&command.required("channel")?, &alert);
-        if published.receivers == 0 {
+        let table = server.delivery.table();
+        let mut routes = notified
+            .iter()
+            .filter_map(|sent| table.get(sent.destination));
+        if published.receivers == 0 && routes.all(|route| route.is_for_program()) {
             withdraw(&call, &alert).await?;
             let message = format!("nobody would be asked: {reason}");
             return Err(ProtocolError::new(Code::NoSuchClient, message));
         }
-        let message = format!("only subscribers get the question, who may be programs: {reason}");
+        let message =
+            format!("only subscribers and routes get the question, who may be programs: {reason}");
         reply.feedback = reply
             .feedback
             .with([WarningCode::PagesNobody.saying(message)]);
@@ -165,15 +171,18 @@ fn parse_choices(command: &Command<'_>) -> Result<Vec<String>> {
     Err(ProtocolError::bad_argument(problem))
 }
 
-/// Returns `true` if a new question has notified somebody, or will before it expires.
-fn pages_anybody(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<bool> {
+/// Returns `true` if a new question has `notified` a person or a policy's target, or will before it
+/// expires.
+fn pages_anybody(call: &OwnedCall, alert: &Alert, notified: &[NewDelivery]) -> bool {
     let expires_at = (alert.question.as_ref()).map(|question| question.info.expires_at);
     let next_page = alert.paging.filter(|(status, _)| status.has_next_page());
     let is_ringing = |skip: &Skip| skip.rings() && call.server.delivery.is_present(&skip.recipient);
-    Ok(alert.state() != AlertState::Open
+    alert.state() != AlertState::Open
         || next_page.is_some_and(|(_, at)| Some(at) < expires_at)
         || Skip::all(alert).iter().any(is_ringing)
-        || !db::recipients(sql, alert.id)?.is_empty())
+        || notified
+            .iter()
+            .any(|sent| sent.policy.is_some() || sent.person.is_some())
 }
 
 fn why_unheard(recipient: &str, alert: &Alert) -> String {
@@ -230,7 +239,7 @@ fn find_own(sql: &mut dyn Sql, call: &OwnedCall, channel: &str, key: &str) -> Sq
 }
 
 async fn withdraw(call: &OwnedCall, alert: &Alert) -> Result<()> {
-    let message = question::withdrawal(alert, |_, _| true);
+    let message = answers::withdrawal(alert, |_, _| true);
     let published = call.turn(|turn| call.server.publish_hub_message(message, turn))?;
     call.commit(published).await.map(drop)
 }

@@ -4,6 +4,7 @@
 //! stores that message ([`transition`]). The same transaction creates the notifications that are
 //! due ([`escalation`]), and sets a timer for the next ones ([`timers`]).
 
+mod answers;
 pub(crate) mod ask;
 mod clock;
 pub(crate) mod commands;

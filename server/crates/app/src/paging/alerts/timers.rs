@@ -2,7 +2,7 @@
 
 use super::db::{self, Alert};
 use super::escalation::{Pager, expiry_at};
-use super::{outsiders, question, reminder, transition};
+use super::{answers, outsiders, question, reminder, transition};
 use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
 use crate::paging::hub_message::HubMessage;
@@ -74,7 +74,7 @@ impl Server {
                 match db::get(sql, key.parse().unwrap_or(0))? {
                     None => drop(queue::ack(sql, &[timer.lease])?),
                     Some(alert) if question::withdrawal_at(&alert).is_some_and(|at| at <= now) => {
-                        messages.extend(question::expire(sql, &delivery.liveness, alert, now)?);
+                        messages.extend(answers::expire(sql, &delivery.liveness, alert, now)?);
                     }
                     Some(alert) if transition::is_reopening_due(&alert, now) => {
                         messages.push(reopening(&alert));
