@@ -289,15 +289,6 @@ fn wait_survives_restart_and_prints_who_acknowledged() {
 }
 
 #[test]
-fn title_suffices_if_a_job_has_printed_nothing() {
-    let hub = Hub::start();
-    let mut alert = Program::hubbub(&hub, ["alert", "ops", "--title", "Training failed"]);
-    alert.feed("");
-    alert.finish().ok();
-    assert!(run(&hub, "alerts").ok().contains("Training failed"));
-}
-
-#[test]
 fn wait_ends_with_timeout_or_resolution() {
     let hub = Hub::start();
     let unanswered = run(&hub, "alert ops full --wait 100ms");

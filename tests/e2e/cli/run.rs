@@ -9,6 +9,8 @@ use serde_json::Value;
 use std::process::Command;
 use tempfile::TempDir;
 
+const ANDROID: &str = "User-Agent: ntfy/1.16.0 (play; Android 13; SDK 33)";
+
 /// A hub, and a user with a spool.
 struct Machine {
     hub: Hub,
@@ -170,10 +172,10 @@ fn background_process_neither_delays_the_end_nor_loses_its_output() {
 fn signals_reach_the_command_and_its_death_is_passed_on() {
     let machine = Machine::start();
     machine.hub.operator().call("create ops").ok();
-    for (signal, report) in [
-        (Signal::TERM, "4 failed"),
-        (Signal::HUP, "4 failed"),
-        (Signal::INT, "1 interrupted"),
+    for (signal, name) in [
+        (Signal::TERM, "SIGTERM"),
+        (Signal::HUP, "SIGHUP"),
+        (Signal::INT, "SIGINT"),
     ] {
         let line = "exec env --default-signal $hubbub run ops -- sh -c 'echo ready; exec cat'";
         let mut program = machine.spawn(line);
@@ -181,12 +183,32 @@ fn signals_reach_the_command_and_its_death_is_passed_on() {
         program.expect_line();
         program.process().signal(signal);
         assert_eq!(program.finish().code, None);
-        wait::until(report, || {
+        wait::until(name, || {
             // A hurried run may have left its result to the next one.
             machine.run("$hubbub run other -- true").ok();
-            (machine.reports("ops").last()? == report).then_some(())
+            let has_failed = machine.reports("ops").last()? == "4 failed";
+            (has_failed && machine.last_text("ops").contains(name)).then_some(())
         });
     }
+}
+
+#[test]
+fn signal_to_the_group_reaches_the_command_once() {
+    let machine = Machine::start();
+    // The witness is the command's sibling, and is replaced once it has seen a signal.
+    let script = r#"trap 'echo term' TERM; trap exit ALRM
+        siblings() { grep -ls "^PPid:.$PPID$" /proc/[0-9]*/status | grep -v "/$$/"; }
+        until first=$(siblings); do sleep 0.01; done
+        kill -TERM 0
+        until siblings | grep -qv "$first"; do sleep 0.01; done
+        kill -ALRM $PPID
+        while :; do sleep 0.01; done"#;
+    std::fs::write(machine.home.path().join("job"), script).unwrap();
+    let line = format!(
+        "setsid -w $hubbub run ops -- sh {}/job",
+        machine.home.path().display()
+    );
+    assert_eq!(machine.run(&line).stdout, "term\n");
 }
 
 #[test]
@@ -231,7 +253,7 @@ fn success_from_a_terminal_reaches_the_phone_of_whoever_started_it() {
     ann.call(&format!("login {token}")).ok();
     let added = ann.call("contact add ntfy");
     let (_, topic) = (added.json()["topic_url"].as_str().unwrap().rsplit_once('/')).unwrap();
-    let mut phone = hub.stream(&format!("/{topic}/json"), &[]);
+    let mut phone = hub.stream(&format!("/{topic}/json"), &[ANDROID]);
 
     let terminal = Terminal::start(&hub, &["--token", token, "run", "builds", "--", "true"]);
     assert_eq!(terminal.exit_code(), 0);
@@ -243,8 +265,7 @@ fn success_from_a_terminal_reaches_the_phone_of_whoever_started_it() {
 #[test]
 fn android_app_gets_only_the_result_so_that_it_rings() {
     let machine = Machine::start();
-    let agent = "User-Agent: ntfy/1.16.0 (play; Android 13; SDK 33)";
-    let mut app = machine.hub.stream("/ops/json", &[agent]);
+    let mut app = machine.hub.stream("/ops/json", &[ANDROID]);
     app.expect_line();
     machine.run("$hubbub run ops -- false");
     assert!(app.expect_line().contains("failed with exit status 1"));

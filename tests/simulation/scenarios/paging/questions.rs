@@ -10,6 +10,7 @@ simulate!(
     first_answer_counts_and_the_others_see_it,
     question_outlasts_an_outage_but_not_its_asker,
     question_ends_with_its_request,
+    retry_keeps_the_question_of_a_broken_request,
     question_expires_and_escalates_like_an_alert,
     questions_are_neither_bundled_nor_counted,
     question_to_one_person_is_theirs_alone,
@@ -280,6 +281,23 @@ fn question_ends_with_its_request(world: &World) {
     assert_eq!(team.f.unresolved().len(), 1);
     drop(socket);
     world.advance(10 * SECOND);
+    assert_eq!(team.f.unresolved(), NOTHING);
+}
+
+fn retry_keeps_the_question_of_a_broken_request(world: &World) {
+    let mut team = Team::start(world);
+    let request = format!(
+        "POST /v1/ask/deploys HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {}\r\n\
+         Idempotency-Key: 7\r\nContent-Length: 3\r\n\r\nGo?",
+        team.ci_token
+    );
+    for _ in 0..4 {
+        let mut socket = team.f.hub.socket();
+        socket.send(request.clone());
+        world.advance(15 * SECOND);
+        assert_eq!(team.f.unresolved().len(), 1);
+    }
+    world.advance(31 * SECOND);
     assert_eq!(team.f.unresolved(), NOTHING);
 }
 

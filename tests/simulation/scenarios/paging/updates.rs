@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 simulate!(
     person_is_notified_once_and_a_program_of_every_update,
     higher_priority_or_a_pause_notifies_again,
+    repeated_result_of_a_run_notifies_once,
     first_message_that_a_destination_accepts_notifies_it,
     series_belongs_to_one_sender_and_outlasts_a_restart,
     app_gets_updates_silently_and_rings_for_news,
@@ -132,6 +133,18 @@ fn higher_priority_or_a_pause_notifies_again(world: &World) {
     update(&mut f, "@ann look", 3);
     update(&mut f, "@ann please", 3);
     assert_eq!(f.sent(&phone), ["mention @ann look"]);
+}
+
+fn repeated_result_of_a_run_notifies_once(world: &World) {
+    let (mut f, _ann) = start(world, "all");
+    let phone = f.contact("ann", "ann", "");
+    let run = json!({"age_ms": 0, "duration_ms": 5, "has_failed": true}).to_string();
+    for _ in 0..2 {
+        let headers = json!({"sequence": "run-1", "priority": "4", "run": run});
+        f.publish("jobs", "failed", headers);
+        world.fast_forward(20 * MINUTE);
+    }
+    assert_eq!(f.sent(&phone), ["message failed"]);
 }
 
 fn first_message_that_a_destination_accepts_notifies_it(world: &World) {

@@ -68,8 +68,7 @@ pub(crate) async fn run(globals: &Globals, mut args: AlertArgs) -> Result<(), Fa
     reject_action_as_channel(&args.channel)?;
     args.notification.add_to(&mut args.headers)?;
     let text = if args.text.is_empty() || args.text == ["-"] {
-        let title = args.headers.iter().rfind(|(name, _)| name == "title");
-        read_alert_text(title.map(|(_, title)| title.as_str()))?
+        read_alert_text()?
     } else {
         args.text.join(" ")
     };

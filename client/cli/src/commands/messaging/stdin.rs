@@ -37,9 +37,8 @@ pub(crate) async fn read_message(globals: &Globals) -> Result<String, Failure> {
     reject_empty(read_within_hub_limit(globals).await?)
 }
 
-/// Like [`read_message`], for the text of an alert, which may exceed the hub's limit. If there is
-/// none, as when a job has died without output, the `title` takes its place.
-pub(crate) fn read_alert_text(title: Option<&str>) -> Result<String, Failure> {
+/// Like [`read_message`], for the text of an alert, which may exceed the hub's limit.
+pub(crate) fn read_alert_text() -> Result<String, Failure> {
     reject_terminal("no text for the alert: pass TEXT, such as 'disk full'")?;
     let _notice = explain_wait(
         "alert; to report each line, pipe into: \
@@ -51,10 +50,7 @@ pub(crate) fn read_alert_text(title: Option<&str>) -> Result<String, Failure> {
             "standard input is larger than {MAX_ALERT_INPUT_MIB} MiB; pass only its end, with tail"
         )));
     }
-    match (input.decode()?, title) {
-        (text, Some(title)) if text.is_empty() => Ok(title.to_owned()),
-        (text, _) => reject_empty(text),
-    }
+    reject_empty(input.decode()?)
 }
 
 /// Says that all of standard input becomes one `result`, unless the returned guard is dropped within

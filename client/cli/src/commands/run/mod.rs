@@ -13,6 +13,7 @@ mod signals;
 mod spool;
 mod tail;
 mod tree;
+mod witness;
 
 use self::destination::Destination;
 use self::report::{Job, Outcome};

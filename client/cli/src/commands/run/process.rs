@@ -1,13 +1,14 @@
 //! Runs the command, in our process group, and decides how it has ended.
 
-use super::output::Output;
+use super::output::{self, Output};
 use super::report::Outcome;
+use super::witness::Witness;
 use super::{Event, signals, tail, tree};
 use hubbub_console::output::print_error;
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process};
 use signal_hook::consts::{SIGINT, SIGWINCH};
 use signal_hook::low_level::signal_name;
 use std::ffi::OsString;
@@ -117,6 +118,7 @@ fn supervise(
     events: &Receiver<Event>,
 ) -> Observed {
     let mut observed = Observed::default();
+    let mut witness = Witness::start();
     let mut deadline = limit.map(|limit| clock::now() + limit);
     while observed.exit.is_none() || open_streams > 0 {
         let remaining = deadline.map(|at| at.saturating_duration_since(clock::now()));
@@ -133,13 +135,18 @@ fn supervise(
             }
             Ok(Event::Signal(signal)) => {
                 observed.note(signal);
+                let mut is_for_group = false;
                 if signal.number == SIGWINCH {
                     output.resize();
+                } else if let Ok(witness) = &mut witness {
+                    // In doubt, a signal is better forwarded twice than not at all.
+                    is_for_group = witness.was_signaled().unwrap_or(false);
                 }
                 if observed.exit.is_some() && signal.asks_for_the_end() {
                     deadline = Some(clock::now() + HURRIED_COPY_TIME);
                 } else if observed.exit.is_none()
                     && !signal.is_from_keyboard
+                    && !(is_for_group && getpgid(Some(pid)) == Ok(getpgrp()))
                     && let Some(signal) = Signal::from_named_raw(signal.number)
                 {
                     let _ = kill_process(pid, signal);
@@ -184,7 +191,7 @@ impl Observed {
         let is_interrupted = |status: ExitStatus| {
             let says_so =
                 status.signal() == Some(SIGINT) || status.code() == Some(EXIT_INTERRUPTED);
-            self.interrupted_at.is_some_and(is_recent) || says_so
+            self.interrupted_at.is_some_and(is_recent) || says_so && output::has_terminal()
         };
 
         let (status, outcome, summary) = match (result, self.write_error) {

@@ -49,6 +49,8 @@ struct MessageFilter {
 pub(super) struct FilterHandle {
     /// The id of the filter, or 0 if the stream is unfiltered.
     pub filter_id: u64,
+    /// Whether the request's parameters have set conditions.
+    pub is_requested: bool,
     /// This filter's share of the client's filter quota, released on drop.
     _permit: QuotaPermit,
 }
@@ -64,14 +66,13 @@ impl FilterHandle {
         let tags = request.parameter(parameter_names("tags"));
         let priorities = request.priority().unwrap_or_default();
         let priorities = split_list(&priorities).map(parse_priority);
-        let filter = MessageFilter {
+        let mut filter = MessageFilter {
             id: request.parameter(&["x-id", "id"]).map(String::from),
             message: message.map(String::from),
             title: title.map(String::from),
             priorities: priorities.collect::<Result<_, _>>()?,
             tags: Vec::from_iter(split_list(&tags.unwrap_or_default()).map(String::from)),
-            hides_starts: (request.header("user-agent"))
-                .is_some_and(|agent| agent.starts_with("ntfy/") && agent.contains("Android")),
+            hides_starts: false,
         };
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
             let message =
@@ -79,7 +80,10 @@ impl FilterHandle {
             return Err(HttpError::bad_request(message));
         }
 
-        if filter == MessageFilter::default() {
+        let is_requested = filter != MessageFilter::default();
+        filter.hides_starts = (request.header("user-agent"))
+            .is_some_and(|agent| agent.starts_with("ntfy/") && agent.contains("Android"));
+        if !is_requested && !filter.hides_starts {
             return Ok(FilterHandle::default());
         }
 
@@ -97,6 +101,7 @@ impl FilterHandle {
         *ref_count += 1;
         Ok(FilterHandle {
             filter_id,
+            is_requested,
             _permit: permit,
         })
     }

@@ -239,7 +239,7 @@ impl StreamRequest {
             });
         }
         server.authorize_subscribe(client, &subscriptions)?;
-        if filter.filter_id != 0 && !is_poll && !private_topics.is_empty() {
+        if filter.is_requested && !is_poll && !private_topics.is_empty() {
             let message =
                 "a stream of a private topic cannot have a filter, which could hide a page";
             return Err(HttpError::bad_request(message));
@@ -269,7 +269,7 @@ impl StreamRequest {
         let only = request
             .parameter(&["x-id", "id"])
             .and_then(|id| id.parse().ok());
-        if only.is_none() && self.filter.filter_id != 0 {
+        if only.is_none() && self.filter.is_requested {
             return;
         }
 

@@ -43,6 +43,10 @@ impl HttpSession {
         while reply.alert.resolved_at.is_none() {
             let (channel, key) = (&reply.alert.channel, &reply.alert.key);
             let has_gone = self.socket.has_hung_up();
+            if has_gone && request.header("idempotency-key").is_some() {
+                // A retry may be waiting in our place. If none is, the question's lease runs out.
+                return Ok(response::ok(TEXT, "").with_status(StatusCode::REQUEST_TIMEOUT));
+            }
             let arguments =
                 json!({ "op": "await", "channel": channel, "key": key, "withdraw": has_gone });
             match self.run_for_alert(Op::Await, arguments.to_string()).await? {

@@ -16,6 +16,7 @@ use hubbub_auth::digest;
 use hubbub_broker::Item;
 use hubbub_shared::message::alert::KEY;
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::message::run::RUN;
 use hubbub_shared::message::update::{EVENT, Version, control_event, series_name};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_store::{Error, Transaction, queue};
@@ -83,7 +84,11 @@ impl<'a> Updates<'a> {
         };
         let replaced = series.latest.replace(version);
         self.has_new |= replaced.is_none();
-        let is_news = replaced.is_none_or(|replaced| version.notifies_again(replaced));
+        // A run's result may be sent again long afterwards, if its acknowledgment was lost.
+        let is_run = headers.get(RUN).is_some();
+        let is_news = replaced.is_none_or(|replaced| {
+            version.notifies_again(replaced) && (!is_run || version.priority > replaced.priority)
+        });
         let is_removal = control_event(&headers).is_some();
 
         for (id, mut recipient) in std::mem::take(&mut series.recipients) {

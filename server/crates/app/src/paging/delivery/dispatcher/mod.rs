@@ -53,7 +53,7 @@ enum DispatchEvent {
     Woken(Wakeups),
     /// The destinations that have due jobs, each with whether one is about an alert.
     Polled(Vec<(DestinationId, bool)>),
-    Sent(Attempt, Pool, SendOutcome, Duration),
+    Sent(Box<Attempt>, Pool, SendOutcome, Duration),
     Committed(Arc<Batch>, Result<BatchOutput, ProtocolError>),
     /// The backlog of a destination is within its limit again.
     Trimmed(DestinationId),
@@ -220,7 +220,7 @@ impl Dispatcher {
                 self.prune();
             }
             DispatchEvent::Sent(attempt, pool, outcome, latency) => {
-                self.finish_send(attempt, pool, outcome, latency);
+                self.finish_send(*attempt, pool, outcome, latency);
             }
             DispatchEvent::Committed(batch, result) => self.finish_commit(&batch, result),
             DispatchEvent::Trimmed(destination) => {
@@ -310,7 +310,7 @@ impl Dispatcher {
                     .send_notification(destination, job.notification, DeliveryScope::Cluster)
                     .await
             };
-            DispatchEvent::Sent(job.attempt, pool, outcome, clock::since(started))
+            DispatchEvent::Sent(Box::new(job.attempt), pool, outcome, clock::since(started))
         });
     }
 
