@@ -60,8 +60,8 @@ export class PagingBanners {
     /** @param {string} choice */
     const answer = (choice) => () => this.#task.run(() => this.#delivery.answer(id, choice));
     // A longer question is answered on its page, which shows all of it.
-    const answers = summary.length > MAX_QUESTION_LENGTH ? [] : choices;
-    const responses = (choices && answers?.map((choice) => button(choice, answer(choice), "primary"))) ?? [
+    const answers = choices && summary.length > MAX_QUESTION_LENGTH ? [] : choices;
+    const responses = answers?.map((choice) => button(choice, answer(choice), "primary")) ?? [
       button(alerts.length > 1 ? "Acknowledge all" : "Acknowledge", acknowledge, "primary"),
     ];
     const [lead, preposition] = choices ? ["You are asked", "in"] : ["You are paged", "for"];
