@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 from jsonschema import Draft202012Validator
@@ -71,7 +72,7 @@ def call(id, via=ADMIN, status=200, path={}, **request):
     method, template, operation = OPERATIONS[id]
     if "json" in request:
         validate(request["json"], operation["requestBody"]["content"]["application/json"]["schema"])
-    response = via.request(method, template.format(channel="ops", sequence_id="s1", **path), **request)
+    response = via.request(method, template.format_map({"channel": "ops", "sequence_id": "s1", **path}), **request)
     assert response.status_code == status, (id, response.text)
 
     if status < 300 or id in NEEDS_NOTIFICATION:
@@ -264,6 +265,15 @@ def people():
     assert query("members", channel="leads")["members"] == ["bob"]
 
 
+def ask_and_answer():
+    bob = client(ADDRESS, command("token", action="create", of="bob")["token"])
+    with ThreadPoolExecutor() as pool:
+        asked = pool.submit(call, "ask", path={"channel": "@bob"}, params={"wait": "1m"}, content="Deploy?")
+        questions = wait_until(lambda: [alert for alert in command("alerts", bob)["alerts"] if "question" in alert])
+        command("answer", bob, alert_id=questions[0]["id"], choice="yes")
+        assert asked.result() == "yes\n"
+
+
 def on_call():
     hook = f"http://:{TOKEN}@{ADDRESS}/hooks"
     contact = command("contact", action="add", person="bob", target=hook, label="Pager", priority="2")["contact"]
@@ -284,6 +294,7 @@ def on_call():
     assert command("alert", action="open", channel="leads", text="disk full")["alert"]["skipped"]
     wait_until(lambda: query("report", policy="leads")["policies"][0]["people"])
     command("alert", action="resolve", channel="leads")
+    ask_and_answer()
     assert command("contact", action="delete", target=str(contact["id"]))["warning"]
     command("policy", action="delete", name="leads")
     command("rotation", action="delete", name="day")
