@@ -41,8 +41,15 @@ impl Witness {
         {
             return Ok(false);
         }
-        self.child.wait()?;
         *self = Witness::start()?;
         Ok(true)
+    }
+}
+
+impl Drop for Witness {
+    /// An orphan would stay a zombie in a container whose first process reaps none.
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
