@@ -74,7 +74,9 @@ pub(super) fn is_unspaced(word: &str) -> bool {
 /// Appends `text` to `folded` in lowercase, without optional marks and terminal escape sequences,
 /// and with variants such as ligatures and full-width forms replaced.
 pub(super) fn fold(text: &str, folded: &mut String) {
-    fold_characters(&terminal::render(text), folded);
+    // A terminal overwrites what precedes a carriage return, but some devices end their lines so.
+    let lines = text.replace('\r', "\n");
+    fold_characters(&terminal::render(&lines), folded);
 }
 
 /// Returns the searchable text of a JSON value, which may be truncated or followed by other text.
@@ -251,6 +253,7 @@ mod tests {
                 "Größe, CAFÉ cafe\u{301} ﬁn Łódź",
                 "grosse cafe cafe fin lodz",
             ),
+            ("boiler fault\rtemp 91", "boiler fault temp 91"),
             ("ΟΔΟΣ οδός", "οδοσ οδοσ"),
             ("नमस्ते ⚠️ok", "नमस्ते ok"),
             ("क्\u{200c}ष", "क्ष"),
