@@ -67,7 +67,6 @@ impl Courier {
         let result = self.until_result(start, result);
 
         let mut entries = self.spool.claim();
-        entries.sort_by_key(|entry| entry.report.at);
         entries.extend(result);
         drop_surplus(&mut entries);
         while let Err(failure) = self.deliver(&mut entries) {
@@ -90,11 +89,7 @@ impl Courier {
             }
             None
         };
-        let deliver_backlog = || {
-            let mut entries = self.spool.claim();
-            entries.sort_by_key(|entry| entry.report.at);
-            self.deliver(&mut entries)
-        };
+        let deliver_backlog = || self.deliver(&mut self.spool.claim());
 
         if let Some(entry) = retry(&|| self.announce(start)) {
             return Some(entry);

@@ -62,12 +62,14 @@ impl Spool {
         written.map(|()| (path, file))
     }
 
-    /// Takes the results that no other process is delivering.
+    /// Takes the results that no other process is delivering, oldest first.
     pub(super) fn claim(&self) -> Vec<Entry> {
         let files = self.directory.iter().flat_map(fs::read_dir).flatten();
         let paths = files.flatten().map(|file| file.path());
         let finished = paths.filter(|path| path.extension().is_some_and(|end| end == "json"));
-        finished.filter_map(|path| Entry::claim(&path)).collect()
+        let mut entries = Vec::from_iter(finished.filter_map(|path| Entry::claim(&path)));
+        entries.sort_by_key(|entry| entry.report.at);
+        entries
     }
 }
 

@@ -242,10 +242,8 @@ impl ChatMessage {
     /// other JSON verbatim.
     pub(crate) fn text(&self) -> Cow<'_, str> {
         match wire::parse_string(self.data.get()) {
-            Some(text) if text.contains(['\x1b', '\r', '\x08', '\u{9b}']) => {
-                Cow::Owned(terminal::render(&text).into_owned())
-            }
-            Some(text) => text,
+            Some(Cow::Borrowed(text)) => terminal::render(text),
+            Some(Cow::Owned(text)) => terminal::render(&text).into_owned().into(),
             None => Cow::Borrowed(self.data.get()),
         }
     }
