@@ -416,12 +416,31 @@ test("notification replaces or deletes its predecessor", () => {
   model.addPage(conversation, [message(1, { headers })], {});
   receive(message(4, { headers: { ...headers, event: "message_delete" } }));
   assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 2"], 1]);
-  // The hub counts all four.
-  recount(conversation, { read: id(0), last: id(4), unread: 4, mentions: 0 });
-  assert.equal(conversation.unreadCount, 1);
+  // The hub leaves out what had been replaced when it counted.
+  for (const [last, unread] of [
+    [2, 2],
+    [3, 2],
+    [4, 1],
+  ]) {
+    recount(conversation, { read: id(0), last: id(last), unread, mentions: 0 });
+    assert.equal(conversation.unreadCount, 1, `up to ${last}`);
+  }
 
   receive(message(5, { headers: { ...headers, event: "finished" } }));
   assert.deepEqual(contents(conversation), ["text 2", "text 5"]);
+});
+
+test("updates that the hub has left out are not subtracted again", () => {
+  const { model, conversation, receive } = setUp("ops");
+  const update = (seq) => message(seq, { headers: { sequence: "backup" } });
+  recount(conversation, { read: id(0), last: id(3), unread: 2, mentions: 0 });
+  receive(update(4));
+  assert.deepEqual([...model.miscounted], [conversation], "3 is not loaded");
+
+  recount(conversation, { read: id(0), last: id(4), unread: 2, mentions: 0 });
+  model.addPage(conversation, [message(1), update(2), update(3), update(4)], {});
+  receive(update(5));
+  assert.deepEqual([contents(conversation), conversation.unreadCount], [["text 1", "text 5"], 2]);
 });
 
 test("update notifies at a higher priority or after a pause", () => {

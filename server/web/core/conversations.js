@@ -12,7 +12,7 @@
 /** @import { Timeline } from "./timeline.js" */
 
 import { isObject, sanitize } from "../lib/sanitize.js";
-import { FIRST_ID, idAt, isDurableId, maxId, toHubId } from "./ids.js";
+import { FIRST_ID, idAt, isDurableId, LAST_ID, maxId, toHubId } from "./ids.js";
 import {
   channelKey,
   deletedPeerKey,
@@ -28,7 +28,14 @@ import {
 } from "./names.js";
 import { notifiesAgain } from "./notifications.js";
 import { discardStored, find, insert, messagesOf, remove, setRange, trim } from "./timeline.js";
-import { countMessage, mentions, notePriority, recount, uncountReplaced } from "./unread.js";
+import {
+  countMessage,
+  mentions,
+  notePriority,
+  recount,
+  skipsUnread,
+  uncountReplaced,
+} from "./unread.js";
 
 /**
  * @typedef {object} Message
@@ -103,8 +110,8 @@ import { countMessage, mentions, notePriority, recount, uncountReplaced } from "
  * @property {boolean} isMuted Derived from `notify`.
  * @property {Map<string, string>} latestIdBySequence The ID of the newest message in each
  *   notification sequence (a series of messages that replace each other).
- * @property {Map<string, Pick<Message, "isMention" | "isStored">>} replaced By ID, the unread
- *   messages that a later one has replaced. The hub counts them, but they are not displayed.
+ * @property {Map<string, Pick<Message, "isMention" | "isStored"> & {countedUntil: string}>} replaced
+ *   By ID, the unread messages that are not displayed. See {@link uncountReplaced}.
  * @property {number} offlineSeconds How long the client was offline. Nonzero only while the hub
  *   replays the missed messages.
  * @property {Hole["notice"]} [gapNotice] The latest notice about missed messages.
@@ -243,6 +250,8 @@ export class Conversations {
   bots = new Set();
   /** @type {Set<Hole>} The holes for which the history has yet to be searched. */
   holes = new Set();
+  /** @type {Set<Conversation>} The conversations that the hub has to count again. */
+  miscounted = new Set();
 
   #user;
   /**
@@ -794,10 +803,16 @@ export class Conversations {
     const replaced = previousId > id ? message : find(conversation, previousId);
     if (conversation.replaced.size > MAX_TABLE_ENTRIES) conversation.replaced.clear();
     if (previousId !== id && replaced?.type === "message") {
-      uncountReplaced(conversation, replaced);
+      // The hub counts every message about an alert.
+      uncountReplaced(conversation, replaced, headers.alert ? LAST_ID : id);
       message.isUpdate = !headers.alert && !notifiesAgain(message, replaced);
     }
-    if (headers.isRemoval) uncountReplaced(conversation, message);
+    // It may replace a message that the hub has counted, and that is not loaded.
+    const isUncounted = id > (conversation.countedId ?? LAST_ID);
+    if (isUncounted && !replaced && !headers.alert && skipsUnread(conversation)) {
+      this.miscounted.add(conversation);
+    }
+    if (headers.isRemoval) uncountReplaced(conversation, message, id);
     if (previousId > id) return false;
     if (latestIdBySequence.size > MAX_TABLE_ENTRIES) latestIdBySequence.clear();
     latestIdBySequence.set(sequenceKey, id);

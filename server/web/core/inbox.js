@@ -112,7 +112,7 @@ export function markerThatEmpties(source) {
   const unread = itemsAfter(source, source.lastReadId);
   const last = unread.findLast(belongsInInbox);
   if (!last) return undefined;
-  // Deleted and replaced messages may follow, which only the hub's count still includes.
+  // Replaced messages about alerts may follow, which only the hub's count still includes.
   return itemsAfter(source, last.id).some(isChat) ? last.id : source.newestId;
 }
 

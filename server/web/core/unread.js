@@ -110,15 +110,18 @@ export function countMessage(conversation, message) {
 }
 
 /**
- * Stops counting a message that a later one has replaced.
+ * Stops counting a message that is not displayed.
  * @param {Conversation} conversation
  * @param {Message} message
+ * @param {string} countedUntil The ID of the first message at which the hub leaves it out.
  */
-export function uncountReplaced(conversation, message) {
-  const { replaced, lastReadId } = conversation;
-  if (message.id <= lastReadId || replaced.has(message.id)) return;
-  replaced.set(message.id, { isMention: message.isMention, isStored: message.isStored });
-  if (isCountable(conversation, message)) adjust(conversation, message, -1);
+export function uncountReplaced(conversation, message, countedUntil) {
+  const { replaced, lastReadId, countedId = "" } = conversation;
+  const { id, isMention, isStored } = message;
+  if (id <= lastReadId || replaced.has(id)) return;
+  replaced.set(id, { isMention, isStored, countedUntil });
+  const isLeftOut = isStored && countedUntil <= countedId;
+  if (!isLeftOut && isCountable(conversation, message)) adjust(conversation, message, -1);
 }
 
 /**
@@ -142,7 +145,7 @@ export function recount(conversation, counts) {
 
   for (const [id, message] of conversation.replaced) {
     const isCounted = hasCounted && message.isStored && id > read && id <= last;
-    if (isCounted) adjust(conversation, message, -1);
+    if (isCounted && last < message.countedUntil) adjust(conversation, message, -1);
     else if (id <= marker) conversation.replaced.delete(id);
   }
   for (const message of messagesOf(conversation, hasCounted ? read : marker)) {

@@ -624,7 +624,8 @@ impl Model {
                 .filter(|m| m.channel == channel && m.id > marker);
             unread.filter(|message| message.has_word("@ann")).count() as u64
         });
-        let counts = search::count_mentions(&mut *self.reader, "ANN", &markers).unwrap();
+        let counts =
+            search::count_mentions(&mut *self.reader, "ANN", &markers, Default::default()).unwrap();
         assert_eq!(counts, expected);
     }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 on_every_store!(
     counts_are_exact_on_every_device,
+    only_the_latest_update_is_unread,
     devices_without_an_account_get_the_same_counts,
     reading_or_muting_cancels_a_pending_push,
     #[ignore = "slow system test"]
@@ -119,6 +120,35 @@ fn counts_are_exact_on_every_device(storage: &Storage) {
     }
     assert_eq!(bob.call("conversation add p64.>").code(), "too-many");
     bob.call("conversation add p0.* notify=all").ok();
+}
+
+fn only_the_latest_update_is_unread(storage: &Storage) {
+    let mut team = Team::start(storage, 1);
+    let (mut ann, mut bob) = (team.add("ann"), team.add("bob"));
+    team.run("create jobs.kept keep=1d");
+    ann.call("conversation add jobs.*").ok();
+
+    for channel in ["jobs.plain", "jobs.kept"] {
+        ann.call(&format!("conversation add {channel}")).ok();
+        let mut update = |headers: Value, data: &str| {
+            let request =
+                json!({"op": "publish", "channel": channel, "data": data, "headers": headers});
+            text(&bob.call_json(request).json()["id"])
+        };
+        let first = update(json!({"sequence": "a"}), "@ann, it has started");
+        for epoch in 0..300 {
+            update(json!({"sequence": "a"}), &format!("epoch {epoch}"));
+            update(json!({"sequence": "b"}), &format!("@ann, step {epoch}"));
+        }
+        update(json!({"sequence": "c"}), "@ann, never mind");
+        update(json!({"sequence": "c", "event": "message_delete"}), "");
+        update(json!({}), "done");
+        assert_eq!(counts(&mut ann, channel), (json!(3), json!(1)), "{channel}");
+
+        ann.call(&format!("read {channel} {first}")).ok();
+        assert_eq!(counts(&mut ann, channel), (json!(3), json!(1)), "{channel}");
+    }
+    assert_eq!(counts(&mut ann, "jobs.*"), (json!(6), json!(2)));
 }
 
 fn devices_without_an_account_get_the_same_counts(storage: &Storage) {

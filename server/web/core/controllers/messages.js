@@ -44,6 +44,8 @@ export class MessageController {
     if (event.event === "message" || event.event === "direct") {
       const arrivals = conversations.receive(event, size, Date.now());
       for (const arrival of arrivals) this.#onReceived(arrival);
+      for (const { channel } of conversations.miscounted) if (channel) this.#sync.refresh(channel);
+      conversations.miscounted.clear();
     } else if (event.event === "amended") {
       this.#onAmended(event);
     } else if (event.event === "notice") {

@@ -30,6 +30,13 @@ pub(crate) struct ReadState {
     live: VecDeque<(Option<MessageId>, bool)>,
 }
 
+impl ReadState {
+    /// Returns `true` if the hub has counted the conversation, but not as far as `id`.
+    pub(super) fn is_uncounted(&self, id: MessageId) -> bool {
+        self.counted.is_some_and(|counted| counted < id)
+    }
+}
+
 impl Conversation {
     /// Returns `true` if `message` is after the read marker, and of a kind that counts as unread.
     pub(crate) fn is_unread(&self, message: &ChatMessage) -> bool {
@@ -70,7 +77,7 @@ impl Conversation {
         let id = Some(message.id);
         let live = read.live.iter().rposition(|(other, _)| *other == id);
         let was_live = live.and_then(|index| read.live.remove(index)).is_some();
-        if was_live || message.is_counted && id > read.marker && id <= read.counted {
+        if was_live || message.is_counted(read.marker, read.counted) {
             self.unread = self.unread.saturating_sub(1);
             self.mentions = self.mentions.saturating_sub(u64::from(message.mention));
         }

@@ -1,7 +1,7 @@
 //! [Messages that update](hubbub_shared::message::update): only the latest of a series is displayed
 //! and counted.
 //!
-//! The hub numbers and counts all of them, so the replaced ones are remembered.
+//! The hub numbers all of them, so the replaced ones are remembered.
 
 use super::conversation::Conversation;
 use super::entry::ChatMessage;
@@ -32,12 +32,22 @@ pub(crate) struct Updates {
 pub(super) struct Summary {
     pub id: MessageId,
     pub mention: bool,
-    /// Whether the hub counts it while it is after the read marker.
-    pub is_counted: bool,
+    /// Whether the hub counts it while it is the latest, and after the read marker.
+    is_countable: bool,
+    /// The message that has replaced it, if this one was known to be the latest until then.
+    successor: Option<MessageId>,
     version: Version,
     is_removal: bool,
     channel: Option<Box<str>>,
     origin_seq: Option<(Box<str>, Seq)>,
+}
+
+impl Summary {
+    /// Returns `true` if a hidden message is part of the hub's count from `marker` to `last`.
+    pub(super) fn is_counted(&self, marker: Option<MessageId>, last: Option<MessageId>) -> bool {
+        let id = Some(self.id);
+        self.is_countable && marker < id && id <= last && last < self.successor
+    }
 }
 
 impl Updates {
@@ -65,7 +75,7 @@ impl Updates {
         self.hidden
             .range((Bound::Excluded(marker), Bound::Unbounded))
             .map(|(_, summary)| summary)
-            .filter(move |summary| summary.is_counted && Some(summary.id) <= last)
+            .filter(move |summary| summary.is_counted(Some(marker), last))
     }
 
     /// Returns how many of the messages that are missing directly before `message` are hidden.
@@ -93,7 +103,8 @@ impl Conversation {
         let summary = Summary {
             id,
             mention: message.mention,
-            is_counted: message.origin_seq.is_some() && self.is_unread(message),
+            is_countable: message.origin_seq.is_some() && self.is_unread(message),
+            successor: None,
             version: version(timestamp, message),
             is_removal: message.is_removal,
             channel: message.channel.clone(),
@@ -109,8 +120,17 @@ impl Conversation {
             latest.clear();
         }
         let replaced = latest.insert(series.clone(), summary.clone());
-        if let Some(replaced) = replaced.filter(|replaced| replaced.id != id) {
-            self.hide(replaced);
+        match replaced {
+            Some(replaced) if replaced.id == id => {}
+            Some(replaced) => self.hide(Summary {
+                successor: Some(id),
+                ..replaced
+            }),
+            // It may replace a message that the hub has counted, and that is not loaded.
+            None if self.unread > 0 && self.read.is_uncounted(id) => {
+                self.sync.stale |= !(self.paging.loaded && self.has_first_unread());
+            }
+            None => {}
         }
         if message.is_removal {
             self.hide(summary);

@@ -21,7 +21,7 @@ use hubbub_shared::protocol::limits::{
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::messages::{amendments, search};
 use hubbub_store::{Sql, snapshot};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 /// The number of channels that one query counts. The queries of other tenants can run in between.
@@ -170,10 +170,10 @@ impl UnreadCounter {
         let mut rows = Vec::new();
         let mut markers = Vec::new();
         let mut indexes = Vec::new();
+        let mut replaced = HashSet::new();
         for (conversation, channels) in parts {
             let ConversationRow { channel, read, .. } = conversation;
-            let mut unread = unread::count(sql, channels, *read)?;
-            staged.add_to(&mut unread, channels, *read);
+            let unread = unread::count(sql, channels, *read, &staged)?;
             let mut row = ConversationInfo {
                 channel: channel.clone(),
                 with: other_participant(channel, &self.name).map(|name| self.account_name(&name)),
@@ -189,18 +189,21 @@ impl UnreadCounter {
                 // In a conversation with oneself, the sender may be a script.
                 if participants(channel).is_some_and(|[a, b]| a != b) {
                     let own = unread::count_from(sql, channel, *read, &self.name)?;
-                    row.unread = row.unread.saturating_sub(own);
+                    let senders = unread.replaced.senders.values();
+                    let own_replaced = senders.filter(|sender| **sender == self.name).count();
+                    row.unread = (row.unread + own_replaced as u64).saturating_sub(own);
                 }
                 row.mentions = row.unread;
             } else if row.unread > 0 {
                 markers.extend(channels.iter().map(|name| (name.as_str(), *read)));
                 indexes.resize(markers.len(), rows.len());
+                replaced.extend(unread.replaced.senders.into_keys());
             }
             rows.push(row);
         }
 
         if !markers.is_empty() {
-            let mentions = search::count_mentions(sql, &fold_case(&self.name), &markers)?;
+            let mentions = search::count_mentions(sql, &self.name, &markers, replaced)?;
             for (index, count) in indexes.into_iter().zip(mentions) {
                 rows[index].mentions += count;
             }

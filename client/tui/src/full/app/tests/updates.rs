@@ -19,9 +19,9 @@ fn deliver(app: &mut App, message: Message) {
     app.handle_incoming(StreamItem::Message(message));
 }
 
-fn count(app: &mut App, last: u64) {
+fn count(app: &mut App, last: u64, unread: u64) {
     let counts = json!([{
-        "channel": "ops", "notify": "mentions", "read": id(0), "last": id(last), "unread": last,
+        "channel": "ops", "notify": "mentions", "read": id(0), "last": id(last), "unread": unread,
         "mentions": 0, "revision": 0,
     }]);
     answer_counts(app, counts, |_| {});
@@ -82,8 +82,8 @@ fn replaced_messages_are_neither_unread_nor_missing() {
     for message in &history()[2..] {
         deliver(&mut app, message.clone());
     }
-    count(&mut app, 5);
-    assert_eq!(unread_counts(&app, "ops"), (3, 0), "2 is not loaded yet");
+    count(&mut app, 4, 2);
+    assert_eq!(unread_counts(&app, "ops"), (2, 0), "5 has replaced 4 since");
 
     // The first page has only one message to display, so the next is loaded at once.
     app.activate(1);
@@ -105,6 +105,18 @@ fn replaced_messages_are_neither_unread_nor_missing() {
     assert_eq!(entry_texts(&app), ["eve: hi", "eve: 5"]);
     let mut messages = app.active_mut().scrollback.messages_mut();
     assert!(messages.all(|message| message.missing_before == 0));
+}
+
+#[test]
+fn update_of_a_message_that_is_not_loaded_is_counted_again() {
+    let mut app = app_with_account();
+    deliver(&mut app, message(1, "hi"));
+    count(&mut app, 2, 2);
+    deliver(&mut app, update(3));
+    count(&mut app, 3, 2);
+    deliver(&mut app, update(4));
+    assert_eq!(unread_counts(&app, "ops"), (2, 0));
+    assert!(!app.conversations.iter().any(|c| c.sync.stale));
 }
 
 #[test]

@@ -2,4 +2,5 @@
 
 pub(crate) mod conversations;
 pub mod mailboxes;
+mod replaced;
 pub(crate) mod unread;

@@ -3,19 +3,23 @@
 //! Counting rows takes time in proportion to their number. Where the messages have consecutive
 //! sequence numbers, as those of a durable channel do, the count is a subtraction instead. That
 //! leaves non-durable channels with several origins, whose size retention keeps small, and those
-//! of probes, whose readings are not unread.
+//! of probes, whose readings are not unread. Messages with a key are read one by one, because they may
+//! have been replaced.
 
+use super::replaced::Replaced;
 use hubbub_shared::message::Seq;
 use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_store::sql::FromValue;
-use hubbub_store::{Error, Row, Sql, SqlExt, ToParam};
+use hubbub_store::{Error, PAGE_ROWS, Row, Sql, SqlExt, ToParam};
 use std::collections::HashMap;
 
 /// The state of a conversation relative to a read marker.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Unread {
-    /// The number of messages after the marker, not counting tombstones and probes' readings.
+    /// The number of messages after the marker, not counting probes' readings and those that are
+    /// `replaced`.
     pub count: u64,
+    pub replaced: Replaced,
     /// The id of the newest message.
     pub last: Option<MessageId>,
     /// The number of edits and deletions so far.
@@ -48,6 +52,13 @@ macro_rules! is_reading {
     };
 }
 
+/// The condition that a message may have a key. It matches the index `message_keyed`.
+macro_rules! is_keyed {
+    () => {
+        r#"headers LIKE '%"sequence":%'"#
+    };
+}
+
 /// Selects the newest and the oldest message of some channels, and the next one after the marker.
 /// A channel `has_probe` if one of its latest messages is a reading.
 macro_rules! select_ends {
@@ -67,7 +78,10 @@ macro_rules! select_ends {
                 WHERE message.channel = channel.id ORDER BY hlc DESC, server DESC LIMIT 16) AS latest
                 WHERE ",
             is_reading!(),
-            ") END AS has_probe, id, messages, write_behind_hlc, revision
+            ") END AS has_probe, (SELECT max(hlc) FROM message
+                WHERE message.channel = channel.id AND ",
+            is_keyed!(),
+            ") AS keyed_hlc, id, name, messages, write_behind_hlc, revision
             FROM channel WHERE ",
             $condition
         )
@@ -77,12 +91,12 @@ macro_rules! select_ends {
 /// The sequence number and the id of the origin of a message.
 type Numbered = (Seq, i64);
 
-/// Returns the total of `channels` for one marker. SQLite's staging table is not included; see
-/// [`Staged`].
+/// Returns the total of `channels` for one marker.
 pub(crate) fn count(
     sql: &mut dyn Sql,
     channels: &[String],
     marker: MessageId,
+    staged: &Staged,
 ) -> Result<Unread, Error> {
     // PostgreSQL plans a statement with a list parameter anew each time, which here takes longer
     // than running it.
@@ -107,16 +121,22 @@ pub(crate) fn count(
             continue;
         };
 
+        let id: i64 = row.take("id")?;
+        if row.take::<Option<Hlc>>("keyed_hlc")? >= Some(marker.hlc) {
+            let name: String = row.take("name")?;
+            add_keyed(sql, id, &name, marker, &mut unread.replaced)?;
+        }
+
         let stored: u64 = row.take("messages")?;
         let last_write_behind: Hlc = row.take("write_behind_hlc")?;
         let is_consecutive =
             last_write_behind <= marker.hlc || distance(oldest, newest) == Some(stored);
         let has_probe: bool = row.take("has_probe")?;
         match distance(next, newest) {
-            _ if has_probe => probed.push(row.take("id")?),
+            _ if has_probe => probed.push(id),
             _ if next == oldest => unread.count += stored,
             Some(count) if is_consecutive => unread.count += count,
-            _ => uncounted.push(row.take("id")?),
+            _ => uncounted.push(id),
         }
     }
 
@@ -136,16 +156,39 @@ pub(crate) fn count(
         );
         unread.count += sql.query_one::<u64>(select, &[&probed, &marker.hlc, &marker.server])?;
     }
-    if unread.count > 0 && unread.revision > 0 {
-        let select = "SELECT count(*) FROM amendment
-            WHERE channel = ANY($1) AND hlc >= $2 AND (hlc > $2 OR server > $3) AND is_deleted
-                AND (SELECT true FROM message
-                    WHERE message.channel = (SELECT id FROM channel WHERE name = amendment.channel)
-                        AND hlc = amendment.hlc AND server + 0 = amendment.server)";
-        let deleted = sql.query_one(select, &[&channels, &marker.hlc, &marker.server])?;
-        unread.count = unread.count.saturating_sub(deleted);
-    }
+
+    staged.add_to(&mut unread, channels, marker);
+    let replaced = unread.replaced.senders.len() as u64;
+    unread.count = unread.count.saturating_sub(replaced);
     Ok(unread)
+}
+
+/// Adds the messages after `marker` that may have a key to `replaced`, except for staged ones.
+fn add_keyed(
+    sql: &mut dyn Sql,
+    channel_id: i64,
+    channel: &str,
+    mut marker: MessageId,
+    replaced: &mut Replaced,
+) -> Result<(), Error> {
+    let select = concat!(
+        "SELECT hlc, server, sender, headers FROM message WHERE channel = $1 AND ",
+        is_keyed!(),
+        " ",
+        and_is_unread!(),
+        " ORDER BY hlc, server + 0 LIMIT $4"
+    );
+    loop {
+        let params: [&dyn ToParam; 4] = [&channel_id, &marker.hlc, &marker.server, &PAGE_ROWS];
+        let page: Vec<(MessageId, String, String)> = sql.query(select, &params)?;
+        for (id, sender, headers) in &page {
+            replaced.add(channel, *id, sender, headers);
+        }
+        match page.get(PAGE_ROWS - 1) {
+            Some((last, ..)) => marker = *last,
+            None => return Ok(()),
+        }
+    }
 }
 
 /// Returns how many messages after `marker` in a durable channel are from `sender`.
@@ -157,10 +200,7 @@ pub(crate) fn count_from(
 ) -> Result<u64, Error> {
     let select = "SELECT count(*) FROM message
         WHERE message.channel = (SELECT id FROM channel WHERE name = $1)
-            AND hlc >= $2 AND (hlc > $2 OR server > $3) AND sender = $4
-            AND (SELECT true FROM amendment
-                WHERE amendment.channel = $1 AND amendment.hlc = message.hlc
-                    AND amendment.server = message.server AND is_deleted) IS NULL";
+            AND hlc >= $2 AND (hlc > $2 OR server > $3) AND sender = $4";
     sql.query_one(select, &[&channel, &marker.hlc, &marker.server, &sender])
 }
 
@@ -168,9 +208,8 @@ pub(crate) fn count_from(
 pub(crate) fn last_id(sql: &mut dyn Sql, channel: &str) -> Result<Option<MessageId>, Error> {
     let channels = [channel.to_owned()];
     let end = MessageId::durable(Position::MAX);
-    let mut unread = count(sql, &channels, end)?;
-    Staged::load(sql, &channels)?.add_to(&mut unread, &channels, end);
-    Ok(unread.last)
+    let staged = Staged::load(sql, &channels)?;
+    Ok(count(sql, &channels, end, &staged)?.last)
 }
 
 /// Returns the names of up to `limit` channels that extend `prefix`, pass `accept`, and may
@@ -189,40 +228,48 @@ pub(crate) fn changed_channels(
     let end = hubbub_store::prefix_end(prefix);
     let rows = hubbub_store::first_accepted::<i64>(limit, accept, |last| {
         let after = last.map_or(prefix, |(name, _)| name);
-        sql.query(
-            select,
-            &[&after, &end, &marker.hlc, &hubbub_store::PAGE_ROWS],
-        )
+        sql.query(select, &[&after, &end, &marker.hlc, &PAGE_ROWS])
     })?;
     Ok(rows.into_iter().map(|(name, _)| name).collect())
 }
 
-/// The ids of the messages in SQLite's staging table, by channel. The table has no index by
-/// channel, so it is read once for all conversations, in the same snapshot as [`count`].
-pub(crate) struct Staged(HashMap<String, Vec<MessageId>>);
+/// The messages in SQLite's staging table, by channel. The table has no index by channel, so it is
+/// read once for all conversations, in the same snapshot as [`count`].
+pub(crate) struct Staged(HashMap<String, Vec<StagedMessage>>);
+
+/// The id, the sender, and the headers if they may have a key.
+type StagedMessage = (MessageId, String, Option<String>);
 
 impl Staged {
     /// Reads the staged messages of `channels`, except for probes' readings.
     pub(crate) fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Staged, Error> {
         let select = concat!(
-            "SELECT hlc, server, (SELECT name FROM channel WHERE id = staged_message.channel)
+            "SELECT hlc, server, sender, CASE WHEN ",
+            is_keyed!(),
+            " THEN headers END, (SELECT name FROM channel WHERE id = staged_message.channel)
             FROM staged_message WHERE channel IN (SELECT id FROM channel WHERE name = ANY($1))
                 AND NOT ",
             is_reading!()
         );
-        let mut ids = HashMap::<_, Vec<_>>::new();
-        for (id, channel) in sql.query(select, &[&channels])? {
-            ids.entry(channel).or_default().push(id);
+        let mut messages = HashMap::<_, Vec<_>>::new();
+        for (message, channel) in sql.query(select, &[&channels])? {
+            messages.entry(channel).or_default().push(message);
         }
-        Ok(Staged(ids))
+        Ok(Staged(messages))
     }
 
-    /// Adds the staged messages of `channels` to the result of [`count`].
-    pub(crate) fn add_to(&self, unread: &mut Unread, channels: &[String], marker: MessageId) {
-        let ids = channels.iter().filter_map(|name| self.0.get(name));
-        for &id in ids.flatten() {
-            unread.count += u64::from(id > marker);
-            unread.last = unread.last.max(Some(id));
+    fn add_to(&self, unread: &mut Unread, channels: &[String], marker: MessageId) {
+        for channel in channels {
+            for (id, sender, headers) in self.0.get(channel).into_iter().flatten() {
+                unread.last = unread.last.max(Some(*id));
+                if *id <= marker {
+                    continue;
+                }
+                unread.count += 1;
+                if let Some(headers) = headers {
+                    unread.replaced.add(channel, *id, sender, headers);
+                }
+            }
         }
     }
 }

@@ -23,14 +23,17 @@ macro_rules! may_mention {
 }
 
 /// Returns, for each channel name and read marker, the number of stored messages after the marker
-/// that mention `name`. The counts are exact if `sql` reads a [`crate::snapshot`].
+/// that mention `name`, and are not `excluded`. The counts are exact if `sql` reads a
+/// [`crate::snapshot`].
 pub fn count_mentions(
     sql: &mut dyn Sql,
     name: &str,
     markers: &[(&str, MessageId)],
+    excluded: HashSet<MessageId>,
 ) -> Result<Vec<u64>, Error> {
     let name = fold_case(name);
     let mut tally = MentionCounts::new(sql, markers)?;
+    tally.excluded = excluded;
     let tag = format!("@{name}");
     let address = format!("{name}:");
     let escape = "\\u00";
@@ -122,6 +125,7 @@ fn for_each_key(
 #[derive(Default)]
 struct MentionCounts {
     counts: Vec<u64>,
+    excluded: HashSet<MessageId>,
     /// By channel id, its markers and their indexes in `counts`.
     channels: HashMap<i64, Vec<(MessageId, usize)>>,
     /// The ids of the channels that may have unread rows in `message`.
@@ -155,6 +159,9 @@ impl MentionCounts {
 
     /// Counts a message that mentions the name.
     fn add(&mut self, (id, channel): DocumentKey) {
+        if self.excluded.contains(&id) {
+            return;
+        }
         for (marker, index) in self.channels.get(&channel).into_iter().flatten() {
             self.counts[*index] += u64::from(id > *marker);
         }
