@@ -64,6 +64,7 @@ impl Protocols {
             web: web.clone(),
             files,
             metrics: Default::default(),
+            status: Default::default(),
             native_protocol: native_factory(server),
             websocket_protocols,
         };

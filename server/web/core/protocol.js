@@ -511,9 +511,11 @@
  * @property {Array<string>} [exclude]
  * @property {number} [for_s]
  * @property {number} grace_s
+ * @property {string} [held_by]
  * @property {boolean} [inherits_schedule]
  * @property {MonitorKind} kind
  * @property {string} [last_success_at]
+ * @property {string} [maintenance_until]
  * @property {string} [owner]
  * @property {string} [pattern]
  * @property {number} priority
@@ -523,6 +525,7 @@
  * @property {MonitorSpec} [spec]
  * @property {MonitorState} state
  * @property {string} [tz]
+ * @property {Uptime} [uptime]
  */
 
 /** @typedef {"ping" | "activity" | "probe"} MonitorKind */
@@ -552,9 +555,12 @@
  * @property {Array<string>} [header]
  * @property {boolean} [insecure]
  * @property {MonitorKind} [kind]
+ * @property {Array<string>} [needs]
+ * @property {string} [note]
  * @property {string} [ping_key]
  * @property {string} [priority]
  * @property {string} [probe]
+ * @property {string} [public]
  * @property {string} [timeout]
  * @property {string} [tz]
  * @property {Array<string>} [warn]
@@ -1244,6 +1250,20 @@
  */
 
 /**
+ * @typedef {object} Uptime
+ * @property {Array<UptimeBar>} bars
+ * @property {number} [percent]
+ * @property {number} span_s
+ */
+
+/**
+ * @typedef {object} UptimeBar
+ * @property {number} [down_s]
+ * @property {number} [maintenance_s]
+ * @property {number} [up_s]
+ */
+
+/**
  * @typedef {object} Warning
  * @property {WarningCode} code
  * @property {string} [hint]
@@ -1712,12 +1732,16 @@
  * @property {string | number | boolean | readonly string[]} [for]
  * @property {string | number | boolean | readonly string[]} [exclude]
  * @property {string | number | boolean | readonly string[]} [priority]
+ * @property {string | number | boolean | readonly string[]} [needs]
+ * @property {string | number | boolean | readonly string[]} [public]
+ * @property {string | number | boolean | readonly string[]} [note]
  * @property {string | number | boolean | readonly string[]} [ping_key]
  */
 
 /**
  * @typedef {object} MonitorsArgs
  * @property {string | number} [match]
+ * @property {string | number | boolean | readonly string[]} [span]
  * @property {unknown} [after]
  * @property {unknown} [configured]
  */

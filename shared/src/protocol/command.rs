@@ -452,9 +452,10 @@ commands! {
         [req("action", Choice(&["add", "regenerate", "delete", "forget"])), req("channel", Word),
          opt("dry_run", Flag), opt("replace", JsonOnly)] + MonitorSpec,
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Monitor | Done;
-    Monitors "monitors" ["list monitors"] "[PATTERN]"
-        "list monitors; with a channel or a monitored pattern, also show its latest runs or its devices"
-        [opt("match", Word), opt("after", JsonOnly), opt("configured", JsonOnly)]
+    Monitors "monitors" ["list monitors"] "[PATTERN] [span=DURATION]"
+        "list monitors with their uptime over 30 days, or over a span of up to 90; with a channel or a \
+         monitored pattern, also show its latest runs or its devices"
+        [opt("match", Word), opt("span", Flag), opt("after", JsonOnly), opt("configured", JsonOnly)]
         AnyPermission + Scripts -> Monitors, ReadOnly;
     Request "request" ["call"] "SERVICE TEXT…"
         "send a request to a service and wait for the response"

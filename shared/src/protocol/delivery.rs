@@ -5,6 +5,7 @@ use super::feedback::Feedback;
 use super::oncall::Obstacle;
 use super::question::{QuestionInfo, QuestionOutcome};
 use super::spec::{MonitorSpec, RouteSpec, SilenceSpec};
+use super::uptime::Uptime;
 use crate::message::alert::AlertState;
 use crate::message::headers::Headers;
 use crate::rfc3339::{OptionalRfc3339, Rfc3339};
@@ -616,6 +617,19 @@ pub struct MonitorInfo {
     /// Why the monitor is not up, in words for people, if a reading or a check is the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// The channel of a monitor that this one needs, if its failure holds this one's alert.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<String>,
+    /// The end of the silence that covers the monitor now, if any (RFC 3339).
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        with = "OptionalRfc3339"
+    )]
+    pub maintenance_until: Option<Timestamp>,
+    /// The uptime. Present only in the reply to `monitors`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime: Option<Uptime>,
     /// The expected interval between messages, or that between a probe's checks, in seconds. Absent
     /// if `cron` is present, or if silence is no fault.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -658,7 +672,7 @@ pub struct MonitorInfo {
     /// The account that owns the monitor, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// When the last sign of life arrived (RFC 3339).
+    /// When the last sign of life arrived, or a probe's last good check began (RFC 3339).
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",
@@ -800,7 +814,7 @@ pub enum RunStatus {
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum MonitorState {
-    /// A fault has opened an alert, and has not ended. It is no warning.
+    /// A fault has opened an alert, or would if it were not held, and has not ended. It is no warning.
     Down,
     /// Only warnings have such faults.
     Warning,

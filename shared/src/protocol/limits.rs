@@ -377,6 +377,12 @@ pub const MAX_PATTERN_CONDITIONS_PER_TENANT: usize = 20;
 pub const MAX_DEVICES_PER_TENANT: usize = 1_000;
 /// The maximum number of channels and patterns that the monitor of a pattern excludes.
 pub const MAX_EXCLUSIONS: usize = 100;
+/// The maximum number of monitors that one [needs](crate::protocol::spec::MonitorSpec::needs).
+pub const MAX_NEEDS: usize = 8;
+/// For how long the changes of a monitor's state are kept, from which its uptime is computed.
+pub const MAX_UPTIME_SPAN: Duration = Duration::from_hours(90 * 24);
+/// The number of changes of state that a monitor retains. The time before them is unknown.
+pub const MAX_STATE_CHANGES: usize = 3_000;
 /// The maximum number of probes in a hub.
 pub const MAX_PROBES: usize = 2_000;
 /// The shortest interval between the checks of a probe.

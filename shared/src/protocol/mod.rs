@@ -17,3 +17,4 @@ pub mod reply;
 pub mod report;
 pub mod security;
 pub mod spec;
+pub mod uptime;

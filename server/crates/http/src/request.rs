@@ -124,6 +124,11 @@ impl<'a> HttpRequest<'a> {
         self.method == "PUT" && self.path[..] == ["v1", "file"]
     }
 
+    /// Returns `true` for `GET /v1/status`.
+    pub(crate) fn is_status_page(&self) -> bool {
+        self.method == "GET" && self.path[..] == ["v1", "status"]
+    }
+
     /// Returns `true` for a `GET` of a page, a file or other data that needs no login.
     pub(crate) fn is_public_get(&self) -> bool {
         if self.method != "GET" || self.is_websocket_upgrade() {
@@ -133,7 +138,7 @@ impl<'a> HttpRequest<'a> {
             [] => true,
             [name] => name != "metrics",
             [prefix, format, ..] if prefix == "v1" && format == "gotify" => true,
-            [prefix, _] => prefix == "static" || prefix == "file",
+            [prefix, _] => prefix == "static" || prefix == "file" || self.is_status_page(),
             path @ [prefix, ..] => prefix == "static" || path == ["v1", "sso", "callback"],
         }
     }

@@ -41,6 +41,8 @@ pub enum Hint {
     Clients,
     /// A question has been answered or withdrawn.
     Questions,
+    /// A page waits for a fresh check by the probe of this channel.
+    Check(String),
 }
 
 /// Sends [`Hint::Poll`] to this server within [`POLL_INTERVAL`] of any commit by any process, and

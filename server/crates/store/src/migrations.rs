@@ -91,6 +91,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         postgres: "",
     },
+    Migration {
+        common: include_str!("../schema/119.sql"),
+        sqlite: "",
+        postgres: "",
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the
@@ -149,6 +154,9 @@ pub(crate) const TABLES: &[&str] = &[
     "second_factor",
     "password_use",
     "quota_use",
+    "monitor_change",
+    "monitor_need",
+    "past_silence",
     // Append here.
 ];
 

@@ -37,6 +37,12 @@ spec! {
         exclude: Vec<String> = "DEVICE",
         /// Priority of the alert: min, low, default, high or max [default: high]
         priority: Option<Priority> = "PRIORITY",
+        /// The monitor of a router, a host or a bridge. While that fails, it pages in place of this one
+        needs: Vec<String> = "CHANNEL",
+        /// Show it under this name on the status page, which needs no login (admins only)
+        public: Option<String> = "NAME",
+        /// A note for the visitors of the status page (admins only)
+        note: Option<String> = "TEXT",
         /// Put this secret in the ping URL, such as a UUID of Healthchecks (admins only)
         ping_key: Option<String> = "KEY".named("ping-key").secret(),
     }

@@ -8,6 +8,7 @@ mod check;
 mod entry;
 mod file;
 mod hub;
+mod needs;
 mod plan;
 mod progress;
 mod variables;

@@ -5,6 +5,7 @@ use super::check::{CheckError, Checked, Checker, Generated, warnings};
 use super::entry::{Entry, Kind};
 use super::file::{MAX_MISTAKES, Mistake, format_options};
 use super::hub::{Call, Snapshot};
+use super::needs::Needs;
 use super::progress::Progress;
 use super::variables::Variables;
 use hubbub_client::Client;
@@ -66,6 +67,8 @@ struct Planner<'a> {
     hub: &'a Snapshot,
     checker: Checker<'a>,
     variables: &'a Variables,
+    /// The needs of the monitors that the hub will have.
+    needs: &'a Needs,
     should_prune: bool,
     /// The canonical entries of the file so far, by kind and ID.
     seen: BTreeSet<(Kind, String)>,
@@ -85,7 +88,10 @@ impl Plan {
     ) -> Result<Plan, Failure> {
         let hub = &Snapshot::read(client).await?;
         let variables = Variables::read(file);
+        let kept = hub.of(Kind::Monitor).filter(|_| !should_prune);
+        let needs = &Needs::new(kept.chain(file));
         let new_planner = || Planner {
+            needs,
             client,
             hub,
             checker: Checker::new(client, hub, file, &variables, should_prune),
@@ -137,11 +143,17 @@ impl Planner<'_> {
             let warning = format!("the {} has expired, and is skipped", token.title());
             self.plan.warnings.push(warning);
         }
-        // The entries that spell out their secrets claim them first. Denials precede grants.
+        // The entries that spell out their secrets claim them first. Denials precede grants, and
+        // monitors those that need them.
         entries.sort_by_cached_key(|entry| {
             let mut texts = entry.secret_texts();
             let has_unset = texts.any(|text| self.variables.expand(text).is_err());
-            (entry.kind, has_unset, !is_denial(entry))
+            (
+                entry.kind,
+                has_unset,
+                !is_denial(entry),
+                self.needs.depth(entry).ok(),
+            )
         });
 
         let mut progress = Progress::new("checked", entries.len());
@@ -151,8 +163,12 @@ impl Planner<'_> {
             if mistakes.len() >= MAX_MISTAKES || entry.kind == Kind::Policy && has_bad_rotation {
                 continue;
             }
+            for cause in self.needs.missing(entry) {
+                let warning = format!("the {} needs {cause}, which has no monitor", entry.title());
+                self.plan.warnings.push(warning);
+            }
             let result = match self.checker.check(entry).await {
-                Ok(checked) => self.add(entry, checked),
+                Ok(checked) => (self.needs.depth(entry)).and_then(|_| self.add(entry, checked)),
                 Err(CheckError::Mistake(mistake)) => Err(mistake),
                 Err(CheckError::Hub(error)) => return Err(error.into()),
             };

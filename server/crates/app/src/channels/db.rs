@@ -2,7 +2,7 @@
 
 use crate::attachments;
 use crate::mqtt::db::{retained, session_queue};
-use crate::paging::{alerts, monitors, report};
+use crate::paging::{alerts, monitors, report, silences};
 use hubbub_store::messages::channels;
 use hubbub_store::{Error, HubLock, queue};
 
@@ -17,5 +17,6 @@ pub fn delete(sql: &mut dyn HubLock, name: &str) -> Result<(), Error> {
     alerts::db::delete_by_channel(sql, name)?;
     report::db::delete_by_channel(sql, name)?;
     monitors::db::delete(sql, name)?;
+    silences::db::forget(sql, name)?;
     attachments::db::delete_by_channel(sql, name)
 }

@@ -13,6 +13,7 @@ use hubbub_shared::protocol::limits::{
     MAX_NOTE_BYTES_PER_DAY, MAX_PAID_TESTS_PER_DAY, MAX_READER_SNOOZE_BYTES_PER_DAY,
     MAX_VERIFICATION_CODES_PER_HOUR,
 };
+use hubbub_shared::protocol::uptime::StatusPage;
 use hubbub_shared::tenant::Tenant;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -28,6 +29,8 @@ pub(crate) struct PagingState {
     pub file_budget: OnceLock<u64>,
     pub activity: Activity,
     pub unchecked: UncheckedProbes,
+    /// The content of the status page, and when it was read.
+    pub status_page: Mutex<Option<(Instant, Arc<StatusPage>)>>,
     /// The tenant of each command that is sending tests or verification codes. Each of its threads
     /// holds a strong reference, so the reference count is the number of threads.
     pub test_threads: Mutex<Vec<Weak<Tenant>>>,
@@ -53,6 +56,7 @@ impl Default for PagingState {
             file_budget: OnceLock::new(),
             activity: Activity::default(),
             unchecked: UncheckedProbes::default(),
+            status_page: Mutex::default(),
             test_threads: Mutex::default(),
             contact_test_quota: WindowQuota::new(MAX_CONTACT_TESTS_PER_HOUR, HOUR),
             paid_test_quota: WindowQuota::new(MAX_PAID_TESTS_PER_DAY, DAY),

@@ -77,6 +77,7 @@ pub(crate) async fn start_timers(server: &Arc<Server>) {
     set_available(server, true);
     rt::spawn(keep_stamping(server.clone()));
     rt::spawn(ring_clients(server.clone()));
+    rt::spawn(monitors::status_page::keep_current(server.clone()));
     if !server.is_drill() {
         rt::spawn(monitors::probes::run(server.clone()));
     }

@@ -17,6 +17,7 @@ mod push;
 mod readings;
 mod redirect;
 mod sso;
+pub(crate) mod status;
 pub(crate) mod websocket;
 
 use self::attachments::{NewFile, StoredFile};
@@ -89,6 +90,10 @@ impl HttpSession {
                 self.admit(&request, credentials, endpoint.is_capability_url())
                     .await?;
                 Box::pin(self.dispatch_endpoint(endpoint, &request, &mut body)).await
+            } else if request.is_status_page() {
+                // Credentials are ignored, because they may be those of a login proxy.
+                self.admit(&request, None, false).await?;
+                (self.shared.status).respond(&self.shared.server, &request)
             } else {
                 let path = parts.uri.path();
                 if !path.starts_with("/v1/health") && path != "/metrics" {

@@ -17,6 +17,7 @@ use hubbub_net::rt;
 use hubbub_shared::Op;
 use hubbub_shared::protocol::command::{Arg, ArgKind, COMMANDS, CommandSpec, Semantics};
 use hubbub_shared::protocol::reply;
+use hubbub_shared::protocol::uptime::StatusPage;
 use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, SchemaGenerator};
 use serde_json::{Map, Value, json};
@@ -171,6 +172,8 @@ impl Builder {
             responses["503"] = responses["200"].clone();
             responses["503"]["description"] = "The check has failed.".into();
         }
+        let summary = "show the public monitors; a browser gets a page";
+        self.add_json::<StatusPage>("GET /v1/status", "status", summary)["security"] = json!([]);
         self.add_json::<VersionResponse>("GET /v1/version", "version", "show the server's version");
         self.add_json::<AccountResponse<'_>>("GET /v1/account", "account_get", "show your account");
         self.add_json::<Authorized>(

@@ -11,6 +11,7 @@ use super::error::HttpError;
 use super::request::HttpRequest;
 use super::routes::metrics::Metrics;
 use super::transport::SharedSocket;
+use crate::routes::status::StatusCache;
 use hubbub_services::pool::WorkerPool;
 use hubbub_shared::clock;
 
@@ -39,6 +40,8 @@ pub struct HttpContext {
     pub files: Option<Arc<Attachments>>,
     /// State retained between scrapes of `/metrics`.
     pub metrics: Metrics,
+    /// The rendered status page.
+    pub status: StatusCache,
     /// A dedicated thread for rendering ntfy message templates, so that notifications do not wait
     /// behind other work.
     pub template_pool: WorkerPool,

@@ -20,8 +20,10 @@ use crate::queues::job::Envelope;
 use hubbub_auth::AccessControl;
 use hubbub_broker::Item;
 use hubbub_shared::Timestamp;
+use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY, MONITOR};
 use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
@@ -122,8 +124,21 @@ enum Context<'a> {
     Page { is_early: bool },
     /// This message, by this author, has acknowledged or resolved the alert.
     FollowUp(MessageId, &'a str),
-    /// Like `FollowUp`, for a resolution to a target that knows the alert only from a bundle.
+    /// Like `FollowUp`, for a resolution to a target that knows the alert only from a bundle, or
+    /// not at all.
     Counted(MessageId, &'a str),
+}
+
+/// What has become of a destination's waiting page when its alert is no longer open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Withdrawal {
+    /// There was none, or it is canceled.
+    Done,
+    /// It is being sent, the destination [wants every page](Destination::keeps_record), or it reports
+    /// [a brief fault](Alert::is_brief_fault).
+    Remains,
+    /// It is canceled, because a probe has recovered while the destination was failing.
+    Overtaken,
 }
 
 /// The progress of one call of [`Pager::page`].
@@ -171,8 +186,13 @@ impl<'a> Pager<'a> {
             AlertState::Acked => (None, alert.acked_until.or(reminder::due_at(alert))),
             AlertState::Resolved => (None, Some(expiry_at(alert))),
         };
-        if std::mem::replace(&mut alert.paging, paging) != paging || alert.skipped != skipped {
+        let previous = std::mem::replace(&mut alert.paging, paging);
+        if previous != paging || alert.skipped != skipped {
             db::update_paging(self.sql, alert)?;
+        }
+        let has_new_status = previous.unzip().0 != paging.unzip().0 || !alert.is_unresolved();
+        if has_new_status && alert.tenant.is_none() {
+            monitors::needs::wake_dependents(self.sql, &alert.channel, self.wakeups)?;
         }
         if alert.is_unresolved() && !matches!(paging, Some((PagingStatus::Active, _))) {
             self.plan_take_over(alert)?;
@@ -273,15 +293,22 @@ impl<'a> Pager<'a> {
             let Some(destination) = self.table.get(paged.destination) else {
                 continue;
             };
-            let is_pending = self.withdraw_page(alert, destination)?;
+            let withdrawal = self.withdraw_page(alert, destination)?;
             if destination.definition.is_ended
                 || destination.target.is_paid()
                 || reason == DeliveryReason::Acked && destination.source().is_none()
             {
                 continue;
             }
-            let context = if is_pending || db::wants_follow_up(self.sql, alert.id, destination.id)?
-            {
+            let wants_follow_up = withdrawal == Withdrawal::Remains
+                || db::wants_follow_up(self.sql, alert.id, destination.id)?;
+            // A program may have received a page whose attempt has timed out, and needs its end.
+            let is_missed = withdrawal == Withdrawal::Overtaken
+                && db::latest_sent_page(self.sql, alert.id, destination.id)?.is_none()
+                && (destination.can_bundle() || !wants_follow_up);
+            let context = if is_missed {
+                Context::Counted(id, by)
+            } else if wants_follow_up {
                 Context::FollowUp(id, by)
             } else if reason == DeliveryReason::Resolved
                 && db::was_counted(self.sql, alert.id, destination.id)?
@@ -300,28 +327,38 @@ impl<'a> Pager<'a> {
                 reason,
                 ..paged
             };
-            self.enqueue(alert, &delivery, context)?;
+            let missed = is_missed.then(|| missed(alert, self.now));
+            self.enqueue(missed.as_ref().unwrap_or(alert), &delivery, context)?;
         }
         Ok(())
     }
 
     /// Cancels the page that is waiting on a destination, now that its alert is no longer open.
-    /// Returns `true` if a page remains, because it is being sent, the destination [wants every
-    /// page](Destination::keeps_record), or it reports [a brief fault](Alert::is_brief_fault).
-    fn withdraw_page(&mut self, alert: &Alert, destination: &Destination) -> Result<bool, Error> {
+    fn withdraw_page(
+        &mut self,
+        alert: &Alert,
+        destination: &Destination,
+    ) -> Result<Withdrawal, Error> {
         let key = alert_job_key(alert.id, DeliveryReason::Opened);
         let Some(job) = queue::get(self.sql, destination.id, &key)? else {
-            return Ok(false);
+            return Ok(Withdrawal::Done);
         };
-        if job.is_leased || destination.keeps_record() || alert.is_brief_fault() {
+        let is_overtaken = alert.resolved_by.as_deref() == Some(HUB_SENDER)
+            && destination.has_delayed(self.sql, &job)?
+            && monitors::recheck::is_probed(self.sql, alert)?;
+        if job.is_leased || destination.keeps_record() || alert.is_brief_fault() && !is_overtaken {
             if queue::expedite(self.sql, destination.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
                 self.wakeups.add_destination(destination.id, 0, true);
             }
-            return Ok(true);
+            return Ok(Withdrawal::Remains);
         }
         queue::ack(self.sql, &[job.lease])?;
         self.cancel_record(&job, None)?;
-        Ok(false)
+        Ok(if is_overtaken {
+            Withdrawal::Overtaken
+        } else {
+            Withdrawal::Done
+        })
     }
 
     /// Cancels the resolution of an alert's previous occurrence, if it waits to be bundled. It could
@@ -798,6 +835,17 @@ impl<'a> Pager<'a> {
         }
         queue::enqueue(self.sql, destination, &[row])?;
         Ok(true)
+    }
+}
+
+/// Returns a resolved alert as it is shown to somebody whom none of its pages has reached.
+fn missed(alert: &Alert, now: Timestamp) -> Alert {
+    let duration = approximate_duration(now.since(alert.opened_at));
+    let text = alert.payload().to_text();
+    Alert {
+        payload: format!("This was open for {duration}, while you could not be reached:\n{text}"),
+        is_json: false,
+        ..alert.clone()
     }
 }
 

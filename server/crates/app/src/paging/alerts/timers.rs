@@ -7,10 +7,10 @@ use crate::context::{Result, Server};
 use crate::paging::delivery::Wakeups;
 use crate::paging::hub_message::HubMessage;
 use crate::paging::oncall::{hand_over, take_over};
-use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, HUB_SENDER};
+use hubbub_shared::{Timestamp, clock};
 use hubbub_store::Urgency;
 use hubbub_store::queue::{self, Job};
 use std::sync::Arc;
@@ -104,20 +104,40 @@ impl Server {
 /// Returns the message that reopens an alert whose acknowledgment has expired, or that announces
 /// its deferred news.
 pub(crate) fn reopening(alert: &Alert) -> HubMessage {
-    let mut headers = Headers::trusted(alert.headers.clone());
-    headers.set(header::STATE, AlertState::Open.as_str());
+    // If the precondition fails because the state has changed, that change has set the timer anew.
+    repetition(
+        alert,
+        alert.headers().into_owned(),
+        transition::is_reopening_due,
+    )
+}
 
+/// Returns the message that raises the priority of an unresolved alert, so that it pages again.
+pub(crate) fn raising(alert: &Alert, priority: u8) -> HubMessage {
+    let mut headers = alert.headers().into_owned();
+    headers.set("priority", &priority.to_string());
+    repetition(alert, headers, move |alert, _| {
+        alert.is_unresolved() && alert.priority < priority
+    })
+}
+
+/// Returns a message that opens an alert again with its text, if `is_due` holds for it then.
+fn repetition(
+    alert: &Alert,
+    mut headers: Headers<'static>,
+    is_due: impl Fn(&Alert, Timestamp) -> bool + Send + Sync + 'static,
+) -> HubMessage {
+    headers.set(header::STATE, AlertState::Open.as_str());
     let item = ItemBuf {
         payload: alert.payload().to_buf(),
         headers,
         reply: None,
     };
 
-    // If the precondition fails because the state has changed, that change has set the timer anew.
     let reload = transition::reloader(alert);
     let mut message = HubMessage::new(&alert.channel, item, move |sql| {
         let now = hubbub_store::now(sql)?;
-        Ok(reload(sql)?.is_some_and(|alert| transition::is_reopening_due(&alert, now)))
+        Ok(reload(sql)?.is_some_and(|alert| is_due(&alert, now)))
     });
     if alert.sender != HUB_SENDER {
         message.from = ClientName::parse(&alert.sender).unwrap_or_else(|_| ClientName::relay());

@@ -1,5 +1,6 @@
 //! A parsed destination, and the rules for what it may send.
 
+use super::db::destinations::has_had_error_since;
 use super::db::destinations::{Definition, DestinationId, StoredDestination};
 use crate::paging::time::Filter;
 use hubbub_auth::AccessControl;
@@ -12,6 +13,8 @@ use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::oncall::Obstacle;
+use hubbub_store::queue::Job;
+use hubbub_store::{Error as StoreError, Sql};
 use std::fmt;
 
 /// An outside target with its queue of deliveries, as cached by a server.
@@ -187,6 +190,12 @@ impl Destination {
     /// is no longer open, so that its record is complete.
     pub(crate) fn keeps_record(&self) -> bool {
         self.is_for_program() && self.source().is_some()
+    }
+
+    /// Returns `true` if a page may be out of date, because the destination has failed since its `job`
+    /// was queued. That does not matter if it [keeps a record](Destination::keeps_record).
+    pub(crate) fn has_delayed(&self, sql: &mut dyn Sql, job: &Job) -> Result<bool, StoreError> {
+        Ok(!self.keeps_record() && has_had_error_since(sql, self.id, job.created_at)?)
     }
 
     /// Returns the addresses that the destination may connect to.

@@ -243,6 +243,11 @@ impl DeliveryService {
         outcome
     }
 
+    /// Returns `true` unless this server's latest attempt to write to the database has failed.
+    pub(crate) fn is_available(&self) -> bool {
+        self.available_since_ms.load(Ordering::Relaxed) != i64::MAX
+    }
+
     /// Wakes the tasks for which a transaction has created work. Call it after the commit.
     pub fn wake(&self, mut wakeups: Wakeups) {
         for hint in std::mem::take(&mut wakeups.hints) {

@@ -9,7 +9,7 @@
 
 use crate::paging::delivery::db::destinations;
 use crate::paging::delivery::receipts;
-use crate::paging::{alerts, monitors};
+use crate::paging::{alerts, monitors, silences};
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Error, HubLock, Sql, SqlExt, Transaction};
 use parking_lot::Mutex;
@@ -26,9 +26,10 @@ const MAX_GAP_MS: i64 = 3_000;
 /// A gap below this may be a slow commit, which only delays pings. It is an outage only if a grace
 /// period is too short for such a delay.
 const MAX_STALL_MS: i64 = 15_000;
-/// The number of outages that are retained. An older one no longer extends the deadlines of
-/// monitors.
-const MAX_OUTAGES: usize = 100;
+/// The number of outages that are retained. In uptimes, an older one has the state before it.
+const MAX_OUTAGES: usize = 2_000;
+/// The number of outages that can extend the deadlines of monitors.
+const MAX_RECENT_OUTAGES: usize = 100;
 
 /// A server's liveness stamps.
 #[derive(Default)]
@@ -90,9 +91,7 @@ impl Liveness {
         sql.execute("UPDATE hub SET alive_ms = $1", &[&now])?;
 
         // A clock that is set back must not revive a silence that has ended.
-        if sql.execute("DELETE FROM silence WHERE until_ms <= $1", &[&now])? > 0 {
-            destinations::bump_version(sql, &[])?;
-        }
+        silences::db::delete_ended(sql)?;
         // A peer's stamp after a step shows that the peer has accounted for it.
         let drift_ms = self.drift_ms(alive_at, now);
         *self.latest_tick.lock() = Some((now, clock::now()));
@@ -168,9 +167,19 @@ fn is_outage(sql: &mut dyn Sql, gap_ms: i64) -> Result<bool, Error> {
 
 /// Returns the latest outages, oldest first.
 pub(crate) fn outages(sql: &mut dyn Sql) -> Result<Vec<Range<Timestamp>>, Error> {
-    let select = "SELECT start_ms, end_ms FROM outage ORDER BY end_ms";
-    let rows = sql.query(select, &[])?;
-    Ok(rows.into_iter().map(|(start, end)| start..end).collect())
+    let select = "SELECT start_ms, end_ms FROM outage ORDER BY end_ms DESC LIMIT $1";
+    let rows = sql.query(select, &[&MAX_RECENT_OUTAGES])?.into_iter();
+    Ok(rows.rev().map(|(start, end)| start..end).collect())
+}
+
+/// Returns all outages that have ended after `since`.
+pub(crate) fn outages_since(
+    sql: &mut dyn Sql,
+    since: Timestamp,
+) -> Result<Vec<Range<Timestamp>>, Error> {
+    let select = "SELECT start_ms, end_ms FROM outage WHERE end_ms > $1";
+    let rows = sql.query(select, &[&since])?.into_iter();
+    Ok(rows.map(|(start, end)| start..end).collect())
 }
 
 /// Corrects the stored times after the clock was set forward by `step_ms`, so that no tolerance ends
@@ -195,6 +204,7 @@ fn advance(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Er
 /// monitors and receipts due now, so that their handlers reschedule them.
 fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Error> {
     monitors::clock_step::shift(sql, -step_ms)?;
+    monitors::history::rewind(sql, now)?;
     let unpaged = "UPDATE alert SET paging_status_ms = paging_status_ms - $1
         WHERE paging_status = 'nobody'";
     sql.execute(unpaged, &[&step_ms])?;
@@ -223,6 +233,7 @@ fn rewind(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Err
 
     for statement in [
         "DELETE FROM outage WHERE end_ms > $1",
+        "DELETE FROM past_silence WHERE end_ms > $1",
         // Too low a count risks only a refusal by the service.
         "DELETE FROM quota_use WHERE expires_ms > $1",
         "UPDATE job SET due_ms = $1

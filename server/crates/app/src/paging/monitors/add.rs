@@ -10,7 +10,7 @@ use super::monitor::{Monitor, State};
 use super::patterns::PatternMonitors;
 use super::preview::{DevicePreviews, Preview, device_names};
 use super::rules::RuleState;
-use super::{changes, faults, options, state};
+use super::{changes, faults, history, needs, options, state};
 use crate::accounts::ownership::check_reuse;
 use crate::channels::durable::make_persistent;
 use crate::context::usage::{self, StoredResource, StoredUsage};
@@ -86,7 +86,7 @@ impl Request {
         let previous_probe = existing.as_ref().and_then(|old| old.source.probe());
         let mut definition = options::parse(&spec, &channel, previous_probe)?;
 
-        authorize(call, &call.server.access, &definition)?;
+        authorize(call, &call.server.access, &definition, existing.as_ref())?;
         call.server
             .check_private_owner(&call.caller, channel.as_str())?;
         if let Some(probe) = definition.source.probe() {
@@ -134,6 +134,21 @@ impl Request {
         check_owner(call, existing, self.is_change())
     }
 
+    /// Fails with `bad-argument` for a cycle, or a new need that has no monitor. A configuration file
+    /// may have such a need, because its monitor may have been deleted before the export.
+    fn check_needs(
+        &self,
+        sql: &mut dyn Sql,
+        call: &OwnedCall,
+        patterns: &PatternMonitors,
+        now: Timestamp,
+    ) -> SqlResult<()> {
+        let is_replacement = call.command().flag("replace")? == Some(true);
+        let old_needs = self.existing.as_ref().map_or(&[][..], |old| &old.needs);
+        let must_exist = |cause: &String| !is_replacement && !old_needs.contains(cause);
+        needs::check(sql, patterns, &self.definition, must_exist, now)
+    }
+
     /// Returns the row with the requested definition, and the state of the channel's `old` row.
     fn to_row(&self, old: Option<MonitorRow>, now: Timestamp) -> MonitorRow {
         let mut definition = self.definition.clone();
@@ -154,6 +169,7 @@ impl Request {
             state.verdicts.rules.retain(|_, rule| rule.is_open);
             state.verdicts.blind.clear();
             state.verdicts.checks = RuleState::default();
+            state.verdicts.passed_at = definition.is_probe().then_some(Timestamp::EPOCH);
         }
         MonitorRow { definition, state }
     }
@@ -230,18 +246,24 @@ fn set_owner(
 }
 
 /// Checks that the caller may add a monitor. It opens alerts, so that needs `write`. Conditions and
-/// patterns reveal readings, so they also need `read`. Fails with `not-allowed`.
+/// patterns reveal readings, so they also need `read`. A dependent reveals the state of its cause, and
+/// raises its alert, so it needs both there. Fails with `not-allowed`.
 fn authorize(
     call: &OwnedCall,
     access: &AccessControl,
     requested: &MonitorDefinition,
+    existing: Option<&MonitorDefinition>,
 ) -> Result<()> {
-    let mut permissions = vec![Permission::Write];
+    let mut permissions = vec![(Permission::Write, &requested.channel)];
     if requested.source.is_pattern() || requested.has_conditions() {
-        permissions.push(Permission::Read);
+        permissions.push((Permission::Read, &requested.channel));
     }
-    for permission in permissions {
-        let channel = &requested.channel;
+    for cause in &requested.needs {
+        if existing.is_none_or(|old| !old.needs.contains(cause)) {
+            permissions.extend([(Permission::Read, cause), (Permission::Write, cause)]);
+        }
+    }
+    for (permission, channel) in permissions {
         access.authorize(
             call.login(),
             None,
@@ -249,6 +271,9 @@ fn authorize(
             SubjectKind::Channel,
             channel,
         )?;
+    }
+    if requested.listing.is_some() && existing.is_none_or(|old| old.listing != requested.listing) {
+        access.require_admin(call.login(), "changing the status page")?;
     }
     if requested.is_probe() {
         access.require_admin(call.login(), "adding a probe")?;
@@ -310,6 +335,7 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let now = hubbub_store::now(sql)?;
         let old = db::find(sql, &request.definition.channel)?;
         let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        request.check_needs(sql, call, &patterns, now)?;
         let changed = patterns.complete(request.to_row(old.clone(), now), now);
         let effects =
             changes::side_effects(sql, &patterns, old.as_ref(), &changed, &call.command())?;
@@ -318,6 +344,7 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let MonitorRow { definition, state } = request.to_row(None, now);
         let mut monitor = Monitor {
             rules: definition.rules(),
+            needs: definition.needs.clone(),
             state: State {
                 schedule: definition.schedule.clone(),
                 is_passing: preview.is_some(),
@@ -387,7 +414,12 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let channels = locked_channels(&definition.channel);
         let write = call.transact_channels(channels, move |sql, call| {
             let (sql, access) = call.lock_hub_with_access(sql)?;
-            authorize(call, &access, &request.definition)?;
+            authorize(
+                call,
+                &access,
+                &request.definition,
+                request.existing.as_ref(),
+            )?;
             if db::definition(sql, &request.definition.channel)? != request.existing {
                 return Ok(None);
             }
@@ -449,6 +481,7 @@ fn write(
     let inherits_alert =
         old.is_none() && alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some();
     let patterns = server.effects.monitors.current_patterns(sql)?;
+    request.check_needs(sql, call, &patterns, now)?;
     let mut monitor = patterns.complete(request.to_row(old.clone(), now), now);
     let effects = changes::side_effects(sql, &patterns, old.as_ref(), &monitor, &call.command())?;
     monitor.state.is_down |= inherits_alert;
@@ -555,6 +588,10 @@ fn store(sql: &mut dyn HubLock, monitor: &Monitor, is_new: bool, now: Timestamp)
     }
     if is_new {
         channels::set_monitored(sql, &definition.channel, true)?;
+    }
+    history::record(sql, monitor, now)?;
+    if monitor.state.verdicts.hold.is_some() {
+        return db::set_timer(sql, definition, None);
     }
     state::set_timer(sql, monitor, now)
 }

@@ -9,7 +9,7 @@ use event_listener::Event;
 use hubbub_broker::{Broker, PrivateChannels};
 use hubbub_store::{Error, Sql, feed};
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The definitions of monitors.
@@ -26,6 +26,8 @@ struct Entries {
     /// The monitors of single channels that have conditions or a probe.
     channels: BTreeMap<String, Arc<MonitorDefinition>>,
     patterns: Arc<PatternMonitors>,
+    /// The channels and patterns whose monitors are on the status page.
+    public: BTreeSet<String>,
 }
 
 impl MonitorCache {
@@ -34,6 +36,7 @@ impl MonitorCache {
             entries: RwLock::new(Entries {
                 etag: 0,
                 channels: BTreeMap::new(),
+                public: BTreeSet::new(),
                 patterns: Arc::new(PatternMonitors::new(Vec::new(), private.clone())),
             }),
             private,
@@ -63,11 +66,13 @@ impl MonitorCache {
         let patterns = self.load_patterns(sql)?;
 
         let mut entries = self.entries.write();
-        match &changed {
-            Some(channels) => entries.channels.retain(|name, _| !channels.contains(name)),
-            None => entries.channels.clear(),
-        }
+        let is_kept = |name: &String| changed.as_ref().is_some_and(|names| !names.contains(name));
+        entries.channels.retain(|name, _| is_kept(name));
+        entries.public.retain(is_kept);
         for monitor in monitors {
+            if monitor.listing.is_some() {
+                entries.public.insert(monitor.channel.clone());
+            }
             if monitor.source.is_channel() && !monitor.rules().is_empty() {
                 let name = monitor.channel.clone();
                 entries.channels.insert(name, Arc::new(monitor));
@@ -106,6 +111,11 @@ impl MonitorCache {
         let entries = self.entries.read();
         let probes = entries.channels.values().filter(|it| it.is_probe());
         probes.cloned().collect()
+    }
+
+    /// Returns the channels and patterns whose monitors are on the status page.
+    pub(crate) fn public(&self) -> Vec<String> {
+        self.entries.read().public.iter().cloned().collect()
     }
 
     /// Returns `true` if a channel's monitor is a probe.

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The payload of a probe's reading.
 #[derive(Serialize)]
 struct ProbeReading {
-    /// Whether the check has succeeded, and no condition but a warning fails. It decides the uptime.
+    /// Whether the check has succeeded, and no condition but a warning fails.
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,

@@ -17,6 +17,9 @@ pub(crate) fn shift(sql: &mut dyn HubLock, step_ms: i64) -> Result<(), Error> {
         for rule in verdicts.rules.values_mut().chain([&mut verdicts.checks]) {
             rule.shift(step_ms);
         }
+        if let Some(hold) = &mut verdicts.hold {
+            hold.waiting_since = hold.waiting_since.map(|at| at.add_ms(step_ms));
+        }
         for spot in verdicts.blind.values_mut() {
             spot.since = spot.since.add_ms(step_ms.min(0));
         }

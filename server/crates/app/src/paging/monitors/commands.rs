@@ -5,15 +5,16 @@ use super::definition::{MonitorDefinition, MonitorSource};
 use super::list::Describer;
 use super::monitor::{Monitor, State, Verdicts};
 use super::preview::Preview;
-use super::{add, options, state};
+use super::{add, history, needs, options, state};
 use crate::channels::lookup;
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::interop::translate::TOPICS;
 use crate::paging::arguments;
+use crate::paging::delivery::Wakeups;
 use crate::paging::oncall::coverage::Coverage;
 use hubbub_auth::new_ping_key;
 use hubbub_shared::Timestamp;
-use hubbub_shared::encoding::text::shell_word;
+use hubbub_shared::encoding::text::{pluralize, shell_word};
 use hubbub_shared::names::{Pattern, is_system_channel, is_topic};
 use hubbub_shared::protocol::access::{PING_KEY_PREFIX, Permission, is_uuid_key};
 use hubbub_shared::protocol::delivery::MonitorReply;
@@ -207,17 +208,27 @@ async fn delete(call: Arc<OwnedCall>) -> Result<Reply> {
         db::delete(sql, &channel)?;
         if monitor.definition.source.is_pattern() {
             db::expedite_timers(sql, &Pattern::parse(&channel)?)?;
-            return Ok(false);
+            return Ok(Vec::new());
         }
-        leave_to_patterns(sql, call, monitor)
+
+        let mut warnings = Vec::new();
+        if leave_to_patterns(sql, call, monitor)? {
+            let message = "the monitor's alert stays until somebody resolves it";
+            warnings.push(WarningCode::Remains.saying(message));
+        }
+        needs::wake_dependents(sql, &channel, &mut Wakeups::default())?;
+        let dependents = db::needing(sql, std::slice::from_ref(&channel))?.len();
+        if dependents > 0 {
+            let monitors = pluralize(dependents, "monitor");
+            let message = format!("it no longer pages in place of the {monitors} that needed it");
+            warnings.push(WarningCode::SideEffect.saying(message));
+        }
+        Ok(warnings)
     });
-    let keeps_alert = delete.await?;
+    let warnings = delete.await?;
     call.audit(&object, "deleted");
     announce(&call).await?;
-    let warning = keeps_alert.then(|| {
-        WarningCode::Remains.saying("the monitor's alert stays until somebody resolves it")
-    });
-    Ok(Reply::Done(Done::new(summary).with(warning)))
+    Ok(Reply::Done(Done::new(summary).with(warnings)))
 }
 
 /// Stores what outlives the deleted monitor of a channel: its state for the patterns that cover it,
@@ -240,6 +251,7 @@ fn leave_to_patterns(sql: &mut dyn HubLock, call: &OwnedCall, old: MonitorRow) -
         failure: None,
         verdicts: Verdicts {
             failed_at: Timestamp::EPOCH,
+            passed_at: None,
             ..old.state.verdicts
         },
         ..old.state
@@ -251,6 +263,7 @@ fn leave_to_patterns(sql: &mut dyn HubLock, call: &OwnedCall, old: MonitorRow) -
     if !device.is_obsolete() || device.state.is_alerting() {
         db::create(sql, &device.definition)?;
         db::update(sql, &device.definition, &device.state)?;
+        history::record(sql, &device, now)?;
         state::set_timer(sql, &device, now)?;
     }
     Ok(keeps_alert)

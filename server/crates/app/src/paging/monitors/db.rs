@@ -2,7 +2,7 @@
 //! [`TIMER_QUEUE`].
 
 use super::condition::Condition;
-use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
+use super::definition::{Listing, MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
 use super::monitor::{Monitor, State};
 use hubbub_notify::probe::Probe;
 use hubbub_shared::Timestamp;
@@ -48,6 +48,10 @@ struct Criteria {
     is_grace_pinned: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_kind_pinned: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    needs: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    listing: Option<Listing>,
 }
 
 macro_rules! select {
@@ -225,6 +229,8 @@ pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> 
         exclusions: monitor.source.exclusions().to_vec(),
         is_grace_pinned: monitor.is_grace_pinned,
         is_kind_pinned: monitor.is_kind_pinned,
+        needs: monitor.needs.clone(),
+        listing: monitor.listing.clone(),
     };
     sql.execute(
         update,
@@ -236,7 +242,26 @@ pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> 
             &(criteria != Criteria::default()).then(|| to_json(&criteria)),
         ],
     )?;
+    let delete = "DELETE FROM monitor_need WHERE channel = $1";
+    sql.execute(delete, &[&monitor.channel])?;
+    for cause in &monitor.needs {
+        let insert = "INSERT INTO monitor_need (channel, cause) VALUES ($1, $2)";
+        sql.execute(insert, &[&monitor.channel, cause])?;
+    }
     announce(sql, &monitor.channel)
+}
+
+/// Returns the channels and patterns whose monitors name one of `causes` in their needs.
+pub(crate) fn needing(sql: &mut dyn Sql, causes: &[String]) -> Result<Vec<String>, Error> {
+    let select = "SELECT channel FROM monitor_need WHERE cause = ANY($1)";
+    sql.query(select, &[&causes])
+}
+
+/// Returns the channels that match a pattern, and that a monitor needs.
+pub(crate) fn needed(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<String>, Error> {
+    let mut causes: Vec<String> = sql.query("SELECT DISTINCT cause FROM monitor_need", &[])?;
+    causes.retain(|cause| pattern.matches(cause));
+    Ok(causes)
 }
 
 fn announce(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
@@ -296,7 +321,11 @@ pub fn set_timer(
 /// Makes the timers of the channels that match a pattern due, so that a change of its monitor takes
 /// effect on them.
 pub fn expedite_timers(sql: &mut dyn HubLock, pattern: &Pattern) -> Result<(), Error> {
-    let channels = matching(sql, pattern)?;
+    let channels = if pattern.has_wildcards() {
+        matching(sql, pattern)?
+    } else {
+        vec![pattern.to_string()]
+    };
     let update = "UPDATE job SET due_ms = now_ms()
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
             AND due_ms > now_ms() AND NOT is_leased";
@@ -396,6 +425,8 @@ impl FromRow for MonitorRow {
             warn: criteria.warn,
             for_s: criteria.for_s,
             priority: row.take("priority")?,
+            needs: criteria.needs,
+            listing: criteria.listing,
             owner: Principal::from_json(&row.take::<String>("owner")?),
             token: row.take("token")?,
             ping_key: row.take("ping_key")?,

@@ -10,6 +10,7 @@ use hubbub_shared::names::Pattern;
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::tenant::Tenant;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The options and the owner of a monitor.
@@ -32,6 +33,10 @@ pub struct MonitorDefinition {
     pub for_s: u64,
     /// The priority of the monitor's alerts, except for warnings.
     pub priority: u8,
+    /// The channels of the monitors whose failure holds this one's alerts.
+    pub(crate) needs: Vec<String>,
+    /// How the status page shows the monitor, if it does.
+    pub(crate) listing: Option<Listing>,
     /// The principal that has created the ping key and may change the monitor. `None` if the stored
     /// value is corrupt.
     pub owner: Option<Principal>,
@@ -43,6 +48,13 @@ pub struct MonitorDefinition {
     /// The tenant whose quota the monitor counts toward.
     pub tenant: Tenant,
     pub created_at: Timestamp,
+}
+
+/// The texts that an admin has written for the visitors of the status page.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub name: String,
+    pub note: Option<String>,
 }
 
 /// Where a monitor's signs of life and readings come from.

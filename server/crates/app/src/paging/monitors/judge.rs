@@ -17,6 +17,9 @@ impl Monitor {
         readings: &Readings,
         to_database_time: impl Fn(Instant) -> Timestamp,
     ) {
+        if readings.is_probe {
+            self.note_last_pass(readings, &to_database_time);
+        }
         let judged_hlc = unless_ahead(self.state.judged_hlc);
         let verdicts = &mut self.state.verdicts;
         for rule in &self.rules {
@@ -51,6 +54,23 @@ impl Monitor {
         let latest = (self.active_rules()).map(|(rule, _)| readings.last_usable(rule.key()));
         let complete_hlc = latest.map(|at| at.map_or(Hlc::ZERO, |at| at.hlc)).min();
         self.state.judged_hlc = judged_hlc.max(complete_hlc.unwrap_or_default());
+    }
+
+    /// Updates [`Verdicts::passed_at`] for checks that have not been judged yet.
+    fn note_last_pass(
+        &mut self,
+        readings: &Readings,
+        to_database_time: impl Fn(Instant) -> Timestamp,
+    ) {
+        let previous = self.state.success_at.filter(|_| !self.breaks_expectation());
+        let verdicts = &mut self.state.verdicts;
+        let mut passed_at = verdicts.passed_at.or(previous).unwrap_or(Timestamp::EPOCH);
+        for span in readings.spans.get(OK_KEY).into_iter().flatten() {
+            if span.observation.holds {
+                passed_at = to_database_time(span.end.instant);
+            }
+            verdicts.passed_at = (!span.observation.holds).then_some(passed_at);
+        }
     }
 
     /// Applies what follows from a probe's checks as a whole, once each rule has judged them.

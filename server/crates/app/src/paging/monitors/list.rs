@@ -5,21 +5,25 @@ use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
 use super::monitor::{Monitor, Run};
 use super::patterns::PatternMonitors;
 use super::rules::{PROBE_KEY, Rule, RuleState};
-use super::{state, texts};
+use super::uptime::{self, UptimePeriod};
+use super::{state, status};
 use crate::context::{OwnedCall, Result, SqlResult, optional_pattern};
 use crate::interop::translate::TOPICS;
+use crate::paging::delivery::DeliveryTable;
 use crate::paging::health::liveness;
 use crate::paging::lists;
 use hubbub_net::rt;
 use hubbub_shared::names::{Pattern, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
     ConditionInfo, MonitorInfo, MonitorState, MonitorsReply, ProbeInfo, RunInfo,
 };
-use hubbub_shared::protocol::limits::MAX_MONITORS_PER_TENANT;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::limits::{MAX_MONITORS_PER_TENANT, MAX_UPTIME_SPAN};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::spec::MonitorSpec;
-use hubbub_shared::{Timestamp, clock};
+use hubbub_shared::{Timestamp, clock, duration};
 use hubbub_store::Sql;
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,6 +31,8 @@ use std::time::Duration;
 
 /// How long `monitors` waits until the latest activity is saved.
 const MAX_SAVE_WAIT: Duration = Duration::from_millis(500);
+/// The shortest period of an uptime.
+const MIN_SPAN: Duration = Duration::from_secs(60);
 /// The number of devices in the row of a pattern.
 const MAX_LISTED_DEVICES: usize = 20;
 
@@ -40,6 +46,8 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
         }
         _ => filters.extend(optional_pattern(&call.command(), "match")?),
     }
+
+    let span = parse_span(&call.command())?;
 
     // If this fails or takes long, the list lacks the latest messages of devices.
     rt::timeout_at(clock::now() + MAX_SAVE_WAIT, call.server.save_activity()).await;
@@ -68,11 +76,15 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
             .collect();
 
         let mut describer = Describer::new(sql, call)?;
+        if !is_configured {
+            describer.period = Some(UptimePeriod::load(sql, span, describer.now)?);
+        }
         let mut monitors = Vec::new();
         for monitor in describer.load(sql, &channels)? {
             let is_named = named.contains(&monitor.definition.channel);
             monitors.push(describer.describe(sql, monitor, is_named)?);
         }
+        describer.add_uptimes(sql, &mut monitors)?;
         let is_first = |info: &MonitorInfo| after.is_none() && info.state <= MonitorState::Warning;
         monitors.sort_by_cached_key(|info| (!is_first(info), info.channel.clone()));
         let mut truncated = false;
@@ -88,10 +100,22 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
     read.await.map(Reply::Monitors)
 }
 
+fn parse_span(command: &Command<'_>) -> Result<Duration> {
+    let Some(text) = command.text("span")? else {
+        return Ok(uptime::DEFAULT_SPAN);
+    };
+    let span = duration::parse(&text).ok();
+    span.filter(|span| (MIN_SPAN..=MAX_UPTIME_SPAN).contains(span))
+        .ok_or_else(|| ProtocolError::bad_argument("span must be a duration from 1m to 90d"))
+}
+
 /// Describes monitors for one caller.
 pub(super) struct Describer<'a> {
     call: &'a OwnedCall,
     patterns: Arc<PatternMonitors>,
+    table: Arc<DeliveryTable>,
+    /// Set if the descriptions have uptimes.
+    period: Option<UptimePeriod>,
     outages: Vec<Range<Timestamp>>,
     now: Timestamp,
     /// How many more devices of patterns may be loaded. It bounds the cost of a list.
@@ -103,6 +127,8 @@ impl<'a> Describer<'a> {
         Ok(Describer {
             call,
             patterns: call.server.effects.monitors.current_patterns(sql)?,
+            table: call.server.delivery.table(),
+            period: None,
             outages: liveness::outages(sql)?,
             now: hubbub_store::now(sql)?,
             device_budget: 2 * MAX_MONITORS_PER_TENANT,
@@ -153,7 +179,24 @@ impl<'a> Describer<'a> {
         self.device_budget = self.device_budget.saturating_sub(channels.len());
 
         let devices = self.load(sql, &channels)?;
+        if let Some(period) = &self.period {
+            let tallies = period.tally(sql, &self.call.server.access, &channels)?;
+            info.uptime = Some(period.describe(&tallies));
+        }
         self.summarize(pattern, devices, info, is_detailed);
+        self.add_uptimes(sql, &mut info.devices)
+    }
+
+    /// Sets the uptimes of the `monitors` that have none yet, if the descriptions have uptimes.
+    fn add_uptimes(&self, sql: &mut dyn Sql, monitors: &mut [MonitorInfo]) -> SqlResult<()> {
+        let Some(period) = &self.period else {
+            return Ok(());
+        };
+        let channels = Vec::from_iter(monitors.iter().map(|info| info.channel.clone()));
+        let tallies = period.tally(sql, &self.call.server.access, &channels)?;
+        for (info, tally) in monitors.iter_mut().zip(&tallies) {
+            info.uptime.get_or_insert_with(|| period.describe([tally]));
+        }
         Ok(())
     }
 
@@ -203,10 +246,9 @@ impl<'a> Describer<'a> {
     }
 
     fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
-        // Show a run that an outage excuses as such, before the monitor's timer has stored that.
-        state::excuse(monitor, &self.outages);
-        state::age_values(monitor, &self.outages, self.now);
-        let (state, problem) = status(monitor, self.now);
+        status::anticipate(monitor, &self.outages, self.now);
+        let (state, problem) = status::status(monitor, self.now);
+        let held_by = monitor.state.held_by();
         let definition = &monitor.definition;
         let source = &definition.source;
         let schedule = monitor.state.schedule.as_ref();
@@ -219,7 +261,7 @@ impl<'a> Describer<'a> {
             MonitorSource::Pattern { .. } => (schedule.map(|schedule| schedule.grace_s), None),
             _ => (
                 schedule.map(|schedule| schedule.grace_s),
-                state::deadline(monitor),
+                state::deadline(monitor).filter(|_| held_by.is_none()),
             ),
         };
         let probe = source.probe().map(|probe| ProbeInfo {
@@ -241,6 +283,9 @@ impl<'a> Describer<'a> {
             state,
             spec,
             problem,
+            held_by: (held_by.filter(|_| state == MonitorState::Down)).map(str::to_owned),
+            maintenance_until: self.table.silenced_until(&definition.channel, self.now),
+            uptime: None,
             every_s: schedule.and_then(MonitorSchedule::every_s),
             cron: schedule.and_then(MonitorSchedule::cron),
             tz: schedule.and_then(MonitorSchedule::tz),
@@ -257,71 +302,12 @@ impl<'a> Describer<'a> {
             devices: Vec::new(),
             priority: definition.priority,
             owner: (pattern.unwrap_or(definition).owner.as_ref()).and_then(lists::owner_name),
-            last_success_at: monitor.state.success_at,
+            last_success_at: monitor.state.well_at(),
             deadline,
             created_at: definition.created_at,
             runs: Vec::new(),
         }
     }
-}
-
-/// Combines the state of a monitor's schedule with those of its rules. Also returns the
-/// [`MonitorInfo::problem`].
-fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option<String>) {
-    let mut alerting = Vec::new();
-    let mut faults = Vec::new();
-    let mut unknown = None;
-    let mut is_recovering = false;
-    for (rule, state) in monitor.active_rules() {
-        if state.is_some_and(|state| state.is_open || state.is_dismissed) {
-            alerting.push(rule);
-        }
-        match state.and_then(|state| state.verdict.as_ref()) {
-            Some(verdict) if !verdict.holds => faults.push(rule.describe("", verdict).1),
-            Some(_) if state.is_some_and(|state| state.is_open) => is_recovering = true,
-            Some(_) => {}
-            None => unknown = unknown.or(Some(rule)),
-        }
-    }
-
-    let has_readings = !monitor.state.verdicts.rules.is_empty();
-    let has_published = has_readings || !monitor.definition.source.is_explicit();
-    let spot = monitor.state.verdicts.blind.values().next();
-    let no_data = match (spot, unknown.and_then(Rule::condition)) {
-        (Some(spot), _) => Some(spot.text.clone()),
-        (None, Some(condition)) if has_published => {
-            Some(format!("Waiting for a value for {}", condition.text))
-        }
-        _ => None,
-    };
-    let is_pending = !faults.is_empty() || monitor.state.failure.is_some();
-    let schedule_state = state::state(monitor, now);
-    let state = match schedule_state {
-        MonitorState::Down => MonitorState::Down,
-        _ if alerting.iter().any(|rule| !rule.is_warning) => MonitorState::Down,
-        _ if !alerting.is_empty() => MonitorState::Warning,
-        _ if is_pending => MonitorState::Pending,
-        state @ (MonitorState::Late | MonitorState::Running) => state,
-        _ if no_data.is_some() => MonitorState::NoData,
-        _ if unknown.is_some() => MonitorState::New,
-        _ if has_readings && monitor.state.schedule.is_none() => MonitorState::Up,
-        state => state,
-    };
-    let is_silent = schedule_state == MonitorState::Down && !monitor.state.has_failed();
-    if is_silent && spot.is_none() && !monitor.definition.source.is_job() {
-        let text = texts::lack(monitor).map(|lack| format!("No recent {lack}"));
-        faults.insert(0, text.unwrap_or("It has stopped reporting".to_owned()));
-    }
-    let problem = if !faults.is_empty() {
-        Some(faults.join("; "))
-    } else if is_recovering && spot.is_none() {
-        Some("It is good again, and the alert resolves if it stays so".to_owned())
-    } else if monitor.definition.is_probe() && !has_readings {
-        Some("Waiting for the first check".to_owned())
-    } else {
-        no_data
-    };
-    (state, problem)
 }
 
 fn describe_condition(

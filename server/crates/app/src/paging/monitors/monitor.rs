@@ -18,6 +18,8 @@ pub(crate) struct Monitor {
     pub state: State,
     /// The monitor's own rules, and those of patterns.
     pub rules: Vec<Rule>,
+    /// The monitor's own [`MonitorDefinition::needs`], and those of the pattern that it follows.
+    pub needs: Vec<String>,
 }
 
 /// The part of a monitor that its messages and its timer change.
@@ -69,6 +71,31 @@ pub(crate) struct Verdicts {
     /// When the job first reported the [`State::failure`].
     #[serde(rename = "failed_ms")]
     pub failed_at: Timestamp,
+    /// While a probe's checks fail, when the last good one began, or else the epoch.
+    #[serde(rename = "passed_ms", skip_serializing_if = "is_default")]
+    pub passed_at: Option<Timestamp>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub hold: Option<Hold>,
+}
+
+/// Keeps an alert from opening, because a monitor that this one needs may explain its fault. See
+/// [`super::causes`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Hold {
+    /// When the decision is made again, at the latest.
+    #[serde(rename = "review_ms")]
+    pub review_at: Timestamp,
+    /// The channel of the monitor that explains the fault, once one does.
+    pub cause: Option<String>,
+    /// Since when the alert waits for evidence, such as a fresh check.
+    #[serde(rename = "waiting_ms")]
+    pub waiting_since: Option<Timestamp>,
+    /// When the cause recovered, unless it has failed again.
+    #[serde(rename = "recovered_ms")]
+    pub recovered_at: Option<Timestamp>,
+    /// How much of its time to report the monitor has had after earlier recoveries.
+    pub spent_ms: i64,
 }
 
 /// A run of a monitored job. See [`hubbub_shared::protocol::delivery::RunInfo`].
@@ -112,6 +139,23 @@ impl State {
         self.success_at.is_some() || self.runs.iter().any(is_reported)
     }
 
+    /// Returns when the last sign of life arrived, or a probe's last good check began.
+    pub(crate) fn well_at(&self) -> Option<Timestamp> {
+        let at = self.verdicts.passed_at.or(self.success_at);
+        at.filter(|at| *at > Timestamp::EPOCH)
+    }
+
+    /// Returns the channel of the monitor whose failure holds this one's alert.
+    pub(crate) fn held_by(&self) -> Option<&str> {
+        self.verdicts.hold.as_ref()?.cause.as_deref()
+    }
+
+    /// Returns the time before which no alert opens that may be held.
+    pub(crate) fn held_until(&self) -> Timestamp {
+        let hold = self.verdicts.hold.as_ref();
+        hold.map_or(Timestamp::EPOCH, |hold| hold.review_at)
+    }
+
     /// Returns `true` if the latest run has reported a failure.
     pub(crate) fn has_failed(&self) -> bool {
         self.runs.last().map(|run| run.status) == Some(RunStatus::Failure)
@@ -138,6 +182,12 @@ impl Monitor {
                 && (rule.condition()).is_some_and(|condition| condition.field.is_none());
             (rule.pattern.is_none() || state.is_some() || needs_no_field).then_some((rule, state))
         })
+    }
+
+    /// Returns `true` if the verdict of a rule that is no warning is a fault.
+    pub(crate) fn breaks_expectation(&self) -> bool {
+        self.active_rules()
+            .any(|(rule, state)| !rule.is_warning && state.and_then(RuleState::fault).is_some())
     }
 
     /// Returns the conditions that have a deadline of their own: those that came with the schedule

@@ -4,8 +4,8 @@ use super::checks;
 use super::condition::Condition;
 use super::cron::CronSchedule;
 use super::db::MonitorRow;
-use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
-use crate::context::Result;
+use super::definition::{Listing, MonitorDefinition, MonitorSchedule, MonitorSource, Recurrence};
+use crate::context::{Result, validate_short_text};
 use crate::interop::translate::TOPICS;
 use crate::paging::arguments::seconds_within;
 use crate::paging::time::Zone;
@@ -17,7 +17,8 @@ use hubbub_shared::protocol::command::{Arguments, Command};
 use hubbub_shared::protocol::delivery::MonitorKind;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::{
-    MAX_ALERT_TIME, MAX_CONDITIONS, MAX_EXCLUSIONS, MAX_PROBE_TIMEOUT, MIN_PROBE_INTERVAL,
+    MAX_ALERT_TIME, MAX_CONDITIONS, MAX_EXCLUSIONS, MAX_NEEDS, MAX_PROBE_TIMEOUT,
+    MIN_PROBE_INTERVAL,
 };
 use hubbub_shared::protocol::spec::{MonitorSpec, Priority, Seconds, Spec};
 use std::time::Duration;
@@ -72,6 +73,9 @@ pub(super) fn merge(
     }
     if command.has("probe") && given.probe.is_none() {
         old.timeout = None;
+    }
+    if command.has("public") && given.public.is_none() {
+        old.note = None;
     }
     // One kind of schedule replaces another, and a probe has only an interval.
     if given.cron.is_some() {
@@ -148,6 +152,8 @@ pub(super) fn parse(
         warn: parse_conditions(&spec.warn)?,
         for_s: for_s.unwrap_or(default_for_s(&source)),
         priority: spec.priority.unwrap_or(Priority(DEFAULT_ALERT_PRIORITY)).0,
+        needs: parse_needs(&spec.needs)?,
+        listing: parse_listing(spec)?,
         source,
         ..MonitorDefinition::default()
     };
@@ -193,6 +199,9 @@ impl MonitorDefinition {
                 .map(|pattern| literal(pattern.as_str()))
                 .collect(),
             priority: (self.priority != DEFAULT_ALERT_PRIORITY).then_some(Priority(self.priority)),
+            needs: self.needs.iter().map(|cause| literal(cause)).collect(),
+            public: self.listing.as_ref().map(|listing| listing.name.clone()),
+            note: (self.listing.as_ref()).and_then(|listing| listing.note.clone()),
             ping_key: None,
         }
     }
@@ -274,6 +283,38 @@ fn parse_exclusions(texts: &[String]) -> Result<Vec<Pattern>> {
         )));
     }
     names.map(parse_pattern).collect()
+}
+
+fn parse_needs(texts: &[String]) -> Result<Vec<String>> {
+    let mut needs = Vec::new();
+    for name in texts.iter().flat_map(|text| text.split(',')) {
+        let cause = parse_pattern(name.trim())?;
+        let message = if cause.has_wildcards() {
+            format!("a monitor cannot need the pattern {name}; name the channel of one monitor")
+        } else if needs.len() == MAX_NEEDS {
+            format!("a monitor can need at most {MAX_NEEDS} others")
+        } else {
+            needs.retain(|other| other != cause.as_str());
+            needs.push(cause.to_string());
+            continue;
+        };
+        return Err(ProtocolError::bad_argument(message));
+    }
+    Ok(needs)
+}
+
+fn parse_listing(spec: &MonitorSpec) -> Result<Option<Listing>> {
+    let parse = |text: &Option<String>, field| {
+        let text = validate_short_text(text.as_deref().unwrap_or_default(), field);
+        text.map(|text| Some(text).filter(|text| !text.is_empty()))
+    };
+    let name = parse(&spec.public, "the public name")?;
+    let note = parse(&spec.note, "the note")?;
+    if name.is_none() && note.is_some() {
+        let message = "a note is for the status page; give the monitor a public name too";
+        return Err(ProtocolError::bad_argument(message));
+    }
+    Ok(name.map(|name| Listing { name, note }))
 }
 
 fn parse_conditions(texts: &[String]) -> Result<Vec<Condition>> {

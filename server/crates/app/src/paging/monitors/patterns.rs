@@ -115,6 +115,13 @@ impl PatternMonitors {
             }
         }
 
+        let is_covered = definition.source == MonitorSource::Covered;
+        let followed = scheduler.or(covering.first().copied().filter(|_| is_covered));
+        let inherited = followed.into_iter().flat_map(|pattern| &pattern.needs);
+        let mut needs = Vec::from_iter(definition.needs.iter().chain(inherited).cloned());
+        // The pattern of a bridge's devices may also match the bridge.
+        needs.retain(|cause| *cause != definition.channel);
+
         let mut rules = definition.rules();
         for pattern in covering {
             for rule in pattern.rules() {
@@ -137,6 +144,7 @@ impl PatternMonitors {
             definition,
             state,
             rules,
+            needs,
         };
         blind::mark_vacuous(&mut monitor, now);
         monitor

@@ -10,7 +10,8 @@ use super::rules::PROBE_KEY;
 use crate::context::{Result, Server};
 use crate::paging::health::unchecked::TOLERATED_TIME;
 use crate::publish::single::SingleMessage;
-use futures::future::{AbortHandle, FutureExt, abortable};
+use async_channel::{Receiver, Sender};
+use futures::future::{AbortHandle, Either, FutureExt, abortable, select};
 use hubbub_auth::digest;
 use hubbub_broker::Item;
 use hubbub_net::rt;
@@ -22,7 +23,8 @@ use hubbub_shared::message::alert::{HEARTBEAT, PROBE_SIGNAL};
 use hubbub_shared::names::ClientName;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::limits::MIN_PROBE_INTERVAL;
-use std::collections::HashMap;
+use hubbub_store::hints::Hint;
+use std::collections::{BTreeSet, HashMap};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,11 +35,23 @@ const START_SPACING: Duration = Duration::from_millis(4);
 const CONFIRMATION_INTERVAL: Duration = Duration::from_secs(60);
 /// A target hangs if its check takes this long to fail.
 const HANGING_TIME: Duration = Duration::from_secs(1);
+/// The shortest time between the start of a check and that of one which a page has requested.
+const REQUEST_SPACING: Duration = Duration::from_secs(1);
+
+/// The task that runs [`repeat`] for a probe.
+struct ProbeTask {
+    monitor: Arc<MonitorDefinition>,
+    handle: AbortHandle,
+    /// Requests a check before it is due.
+    requests: Sender<()>,
+}
 
 /// Keeps a task running for each probe of this server, until the server drains.
 pub(crate) async fn run(server: Arc<Server>) {
     let cache = &server.effects.monitors;
-    let mut tasks = HashMap::<String, (Arc<MonitorDefinition>, AbortHandle)>::new();
+    let mut tasks = HashMap::<String, ProbeTask>::new();
+    let hints = &server.store.hints;
+    let requests = hints.subscribe(|hint| matches!(hint, Hint::Check(_)));
     let own_name = Arc::<str>::from(server.cluster.name.as_str());
     let mut applied = None;
     let mut next_start = clock::now();
@@ -60,40 +74,73 @@ pub(crate) async fn run(server: Arc<Server>) {
                 }
                 if old
                     .get(&channel)
-                    .is_some_and(|(running, _)| *running == monitor)
+                    .is_some_and(|task| task.monitor == monitor)
                 {
                     tasks.extend(old.remove_entry(&channel));
                     continue;
                 }
                 next_start = (next_start + START_SPACING).max(clock::now());
-                let (task, handle) = abortable(repeat(server.clone(), monitor.clone(), next_start));
-                rt::spawn(task.map(drop));
-                tasks.insert(channel, (monitor, handle));
+                tasks.insert(channel, ProbeTask::spawn(&server, monitor, next_start));
             }
-            for (channel, (_, handle)) in &old {
-                handle.abort();
+            for (channel, task) in &old {
+                task.handle.abort();
                 server.paging.unchecked.remove(channel);
             }
         }
-        rt::timeout_at(rt::next_tick(Duration::from_secs(1)), changed).await;
+
+        let requested = pin!(requests.next());
+        let event = select(requested, changed).map(|event| match event {
+            Either::Left((hints, _)) => hints,
+            Either::Right(_) => BTreeSet::new(),
+        });
+        let hints = rt::timeout_at(rt::next_tick(Duration::from_secs(1)), event).await;
+        for hint in hints.into_iter().flatten() {
+            if let Hint::Check(channel) = hint
+                && let Some(task) = tasks.get(&channel)
+            {
+                let _ = task.requests.try_send(());
+            }
+        }
     }
-    for (_, handle) in tasks.values() {
-        handle.abort();
+    for task in tasks.values() {
+        task.handle.abort();
     }
 }
 
-/// Checks one address at its interval, starting at `due_at`. Never returns.
-async fn repeat(server: Arc<Server>, monitor: Arc<MonitorDefinition>, mut due_at: Instant) {
+impl ProbeTask {
+    fn spawn(server: &Arc<Server>, monitor: Arc<MonitorDefinition>, start: Instant) -> ProbeTask {
+        let (requests, receiver) = async_channel::bounded(1);
+        let (task, handle) = abortable(repeat(server.clone(), monitor.clone(), start, receiver));
+        rt::spawn(task.map(drop));
+        ProbeTask {
+            monitor,
+            handle,
+            requests,
+        }
+    }
+}
+
+/// Checks one address at its interval, starting at `due_at`, and for `requests`. Never returns.
+async fn repeat(
+    server: Arc<Server>,
+    monitor: Arc<MonitorDefinition>,
+    mut due_at: Instant,
+    requests: Receiver<()>,
+) {
     let mut last_faults = None;
     let mut prognosis = Prognosis::Prompt;
+    let mut earliest = due_at;
     loop {
-        rt::sleep(due_at.saturating_duration_since(clock::now())).await;
+        rt::sleep(earliest.saturating_duration_since(clock::now())).await;
+        let mut is_requested = rt::timeout_at(due_at, requests.recv()).await.is_some();
         let permit = admit(&server, &monitor, prognosis).await;
+        is_requested |= requests.try_recv().is_ok();
         // After a pause of the process or a wait for the permit, the missed checks are skipped.
         let at = Arrival::now();
-        if clock::since(due_at) > Duration::from_secs(1) {
+        if is_requested || clock::since(due_at) > Duration::from_secs(1) {
             due_at = at.instant;
         }
+        earliest = at.instant + REQUEST_SPACING;
 
         // A check that the hub cannot make is no reading.
         let mut check = match server.run_check(monitor.clone(), permit).await {
@@ -115,7 +162,7 @@ async fn repeat(server: Arc<Server>, monitor: Arc<MonitorDefinition>, mut due_at
             Prognosis::Prompt
         };
 
-        if last_faults.as_ref() != Some(&faults) {
+        if is_requested || last_faults.as_ref() != Some(&faults) {
             server.paging.activity.urgent.notify(1);
         }
         due_at += next_interval(&monitor, last_faults.as_deref(), &faults);

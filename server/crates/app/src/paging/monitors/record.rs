@@ -6,6 +6,7 @@
 use super::cache::MonitorCache;
 use super::db::{self, MonitorRow};
 use super::definition::MonitorDefinition;
+use super::history;
 use super::monitor::{Monitor, State};
 use super::patterns::PatternMonitors;
 use super::reading::Reading;
@@ -130,7 +131,7 @@ pub(crate) fn messages(
         };
         change.is_urgent |= state::record(monitor, signal, item, reported_at);
     }
-    change.store(sql, &patterns, wakeups)
+    change.store(sql, &patterns, now, wakeups)
 }
 
 /// Records the readings that were not committed, by channel.
@@ -166,7 +167,7 @@ pub(super) fn readings(
         if change.is_steady() {
             steady.push(change.monitor);
         } else {
-            change.store(sql, &patterns, wakeups)?;
+            change.store(sql, &patterns, now, wakeups)?;
         }
     }
     db::update_times(sql, &steady)
@@ -241,6 +242,7 @@ impl Change {
         mut self,
         sql: &mut dyn HubLock,
         patterns: &PatternMonitors,
+        now: Timestamp,
         wakeups: &mut Wakeups,
     ) -> Result<(), Error> {
         let monitor = &mut self.monitor;
@@ -250,6 +252,7 @@ impl Change {
         } else if monitor.is_obsolete() || !patterns.add_device(sql, monitor)? {
             return Ok(());
         }
+        history::record(sql, monitor, now)?;
         if self.is_urgent {
             state::wake(sql, &monitor.definition, wakeups)?;
         }

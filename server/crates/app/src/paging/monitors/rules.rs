@@ -3,7 +3,7 @@
 //! A rule is level-triggered. Its verdict is stored, and only a change of the verdict writes. Bad
 //! time counts up and good time counts down, so that one good value does not hide a fault.
 
-use super::condition::{Condition, Observation};
+use super::condition::{Condition, Function, Observation};
 use super::readings::Span;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::id::Hlc;
@@ -106,7 +106,19 @@ impl Rule {
         self.check_lifetime_ms.is_some()
     }
 
-    fn for_ms(&self) -> i64 {
+    /// Returns `true` if the failure of another monitor can explain a fault. A device that sends a bad
+    /// value is within reach, but its last value grows old when it is not.
+    pub(crate) fn may_be_held(&self) -> bool {
+        match &self.subject {
+            RuleSubject::Condition(condition) => {
+                self.is_probed() || condition.function == Some(Function::Age)
+            }
+            RuleSubject::Probe => true,
+            RuleSubject::Certificate => false,
+        }
+    }
+
+    pub(crate) fn for_ms(&self) -> i64 {
         self.for_s as i64 * 1000
     }
 }

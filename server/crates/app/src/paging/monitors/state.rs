@@ -218,7 +218,7 @@ pub(crate) fn next_step(monitor: &Monitor, now: Timestamp) -> Step {
 
 /// Decides what to do about the alert for a missed deadline or a failed job.
 fn next_schedule_step(monitor: &Monitor, now: Timestamp) -> Step {
-    let deadline = deadline(monitor);
+    let deadline = deadline(monitor).map(|at| at.max(monitor.state.held_until()));
     if let Some(failure) = &monitor.state.failure {
         return match deadline {
             Some(deadline) if now < deadline => Step::Wait(deadline),
@@ -253,7 +253,10 @@ pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
         let Some(rule) = monitor.rules.iter().find(|rule| rule.key() == key) else {
             return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
         };
-        if let Some(at) = state.opens_at(rule) {
+        if let Some(mut at) = state.opens_at(rule) {
+            if rule.may_be_held() && !state.is_open {
+                at = at.max(monitor.state.held_until());
+            }
             steps.push((at, Step::OpenRule(key.clone())));
         } else if let Some(at) = state.resolves_at(rule) {
             steps.push((at, Step::ResolveRule(key.clone())));
@@ -361,6 +364,15 @@ fn is_dismissed(monitor: &Monitor) -> bool {
     has_failed && state.failure.is_none() && may_be_down(monitor)
 }
 
+/// Returns `true` if a deadline has passed or a job has failed, and no success has followed.
+pub(super) fn has_lapsed(monitor: &Monitor, now: Timestamp) -> bool {
+    let state = &monitor.state;
+    if state.is_down || state.failure.is_some() {
+        return !state.is_passing;
+    }
+    is_dismissed(monitor) || deadline(monitor).is_some_and(|at| at <= now)
+}
+
 /// Returns the state that lists show for a monitor's schedule.
 pub(crate) fn state(monitor: &Monitor, now: Timestamp) -> MonitorState {
     let probe = monitor.definition.source.probe();
@@ -393,7 +405,7 @@ fn since(state: &State) -> Timestamp {
 }
 
 /// Returns when the next message is due.
-fn expected_at(state: &State) -> Option<Timestamp> {
+pub(super) fn expected_at(state: &State) -> Option<Timestamp> {
     let excused_at = state.excused_at.unwrap_or(Timestamp::EPOCH);
     due_after(state, since(state).max(excused_at))
 }
@@ -534,7 +546,8 @@ fn record_success(monitor: &mut Monitor, signal: Signal, now: Timestamp) -> bool
     }
     monitor.state.success_at = Some(now);
     monitor.state.is_passing = true;
-    monitor.state.excused_at.take().is_some() || monitor.state.is_down || is_tolerated
+    let was_excused = monitor.state.excused_at.take().is_some();
+    was_excused || monitor.state.is_down || is_tolerated || monitor.state.verdicts.hold.is_some()
 }
 
 /// Makes a monitor's timer due.
@@ -571,6 +584,7 @@ mod tests {
                 ..State::default()
             },
             rules: Vec::new(),
+            needs: Vec::new(),
         }
     }
 

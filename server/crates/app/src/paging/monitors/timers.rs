@@ -2,22 +2,24 @@
 
 use super::blind;
 use super::cache::MonitorCache;
-use super::db;
+use super::causes::Review;
 use super::monitor::Monitor;
 use super::patterns::PatternMonitors;
 use super::rules::{PROBE_KEY, WARNING_PRIORITY};
 use super::state::{self, Step};
+use super::{db, history, texts};
 use crate::context::{Result, Server, SqlResult};
+use crate::paging::delivery::Wakeups;
 use crate::paging::health::{liveness, unchecked};
 use crate::paging::hub_message::HubMessage;
 use hubbub_shared::Timestamp;
-use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::message::alert::{self as header, AlertState, BLIND_KEY, HEARTBEAT_KEY};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::ClientName;
 use hubbub_store::queue::{self, Job};
 use hubbub_store::{HubLock, Urgency};
-use percent_encoding::percent_decode_str;
+use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,34 +53,82 @@ impl Server {
             let outages = liveness::outages(sql)?;
             let patterns = cache.current_patterns(sql)?;
 
-            let mut messages = Vec::new();
+            let table = delivery.current_table(sql)?;
+            let mut review = Review {
+                sql,
+                patterns: &patterns,
+                table: &table,
+                access: &delivery.access,
+                now,
+                wakeups: &mut Wakeups::default(),
+                messages: &mut Vec::new(),
+            };
             for timer in &timers {
-                let Some(stored) = db::find(sql, timer.key.as_deref().unwrap_or_default())? else {
-                    queue::ack(sql, &[timer.lease])?;
-                    continue;
-                };
-                let mut monitor = patterns.complete(stored.clone(), now);
-                state::catch_up(&mut monitor, &outages, now);
-                if !stored.holds(&monitor) {
-                    db::update(sql, &monitor.definition, &monitor.state)?;
-                }
-                match state::next_step(&monitor, now) {
-                    Step::Wait(_) if monitor.is_obsolete() => {
-                        db::delete(sql, &monitor.definition.channel)?;
-                    }
-                    Step::Wait(until) => db::set_timer(sql, &monitor.definition, Some(until))?,
-                    Step::Open(_) if is_lapse_reported(sql, &monitor)? => {
-                        db::set_timer(sql, &monitor.definition, Some(now + LAPSE_RECHECK))?;
-                    }
-                    step => messages.push(monitor_message(&cache, &monitor, step, now)),
-                }
+                handle_timer(&mut review, &cache, &outages, timer)?;
             }
-            if messages.is_empty() {
-                move_upcoming_timers(sql, &patterns, now)?;
+            if review.messages.is_empty() {
+                move_upcoming_timers(review.sql, &patterns, now)?;
             }
-            Ok(messages)
+            Ok((mem::take(review.messages), mem::take(review.wakeups)))
         });
-        handle.await
+        let (messages, wakeups) = handle.await?;
+        self.delivery.wake(wakeups);
+        Ok(messages)
+    }
+}
+
+/// Brings the monitor of a timer up to date. Then either adds the message of its next step to the
+/// `review`, or sets its timer.
+fn handle_timer(
+    review: &mut Review<'_>,
+    cache: &Arc<MonitorCache>,
+    outages: &[Range<Timestamp>],
+    timer: &Job,
+) -> SqlResult<()> {
+    let now = review.now;
+    let Some(stored) = db::find(review.sql, timer.key.as_deref().unwrap_or_default())? else {
+        return queue::ack(review.sql, &[timer.lease]).map(drop);
+    };
+    let mut monitor = review.patterns.complete(stored.clone(), now);
+    state::catch_up(&mut monitor, outages, now);
+    review.update_hold(&mut monitor)?;
+    let definition = &monitor.definition;
+    if !stored.holds(&monitor) {
+        db::update(review.sql, definition, &monitor.state)?;
+    }
+    history::record(review.sql, &monitor, now)?;
+
+    match state::next_step(&monitor, now) {
+        Step::Wait(_) if monitor.is_obsolete() => db::delete(review.sql, &definition.channel),
+        Step::Wait(until) => db::set_timer(review.sql, definition, Some(until)),
+        Step::Open(_) if is_lapse_reported(review.sql, &monitor)? => {
+            db::set_timer(review.sql, definition, Some(now + LAPSE_RECHECK))
+        }
+        step => {
+            let mut impact = None;
+            if opens_cause(&monitor, &step) {
+                impact = review.impact(&definition.channel)?;
+            }
+            let mut item = alert_item(&monitor, &step, impact);
+            if step == Step::OpenBlind {
+                (item.headers).set(header::MEMBERS, &blind::members(&monitor, now));
+            }
+            let message = monitor_message(cache, &monitor, step, item);
+            review.messages.push(message);
+            Ok(())
+        }
+    }
+}
+
+/// Returns `true` if a step opens an alert that can hold those of the monitor's dependents.
+fn opens_cause(monitor: &Monitor, step: &Step) -> bool {
+    match step {
+        Step::Open(_) => !monitor.definition.is_probe(),
+        Step::OpenRule(key) => {
+            let mut rules = monitor.rules.iter();
+            rules.any(|rule| rule.key() == key && !rule.is_warning)
+        }
+        _ => false,
     }
 }
 
@@ -110,12 +160,8 @@ fn monitor_message(
     cache: &Arc<MonitorCache>,
     monitor: &Monitor,
     step: Step,
-    now: Timestamp,
+    item: ItemBuf<'static>,
 ) -> HubMessage {
-    let mut item = alert_item(monitor, &step);
-    if step == Step::OpenBlind {
-        (item.headers).set(header::MEMBERS, &blind::members(monitor, now));
-    }
     // The text of a failure is the job's output, which must not appear to come from the hub.
     let is_relayed = matches!(step, Step::Open(_)) && monitor.state.failure.is_some();
     let channel = monitor.definition.channel.clone();
@@ -140,12 +186,11 @@ fn monitor_message(
     message
 }
 
-/// Composes the message with which a step opens or resolves an alert.
-fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
-    // Some characters of an MQTT topic, such as a dot, are percent-encoded in its channel.
-    let name = escape_text(&percent_decode_str(&monitor.definition.channel).decode_utf8_lossy());
+/// Composes the message with which a step opens or resolves an alert. See [`Review::impact`].
+fn alert_item(monitor: &Monitor, step: &Step, impact: Option<(String, u8)>) -> ItemBuf<'static> {
+    let name = texts::name(&monitor.definition.channel);
     let mut priority = monitor.definition.priority;
-    let (key, (title, text)) = match step {
+    let (key, (title, mut text)) = match step {
         Step::Open(text) => (HEARTBEAT_KEY, (format!("{name} is down"), text.clone())),
         Step::Wait(_) => unreachable!("waiting publishes nothing"),
         Step::Resolve if monitor.definition.is_probe() => {
@@ -188,6 +233,11 @@ fn alert_item(monitor: &Monitor, step: &Step) -> ItemBuf<'static> {
             (key.as_str(), (title, text))
         }
     };
+
+    if let Some((sentence, held_priority)) = impact {
+        text = format!("{text}\n{sentence}");
+        priority = priority.max(held_priority);
+    }
 
     let (state, priority) = match step {
         Step::Open(_) | Step::OpenRule(_) | Step::OpenBlind => (AlertState::Open, priority),

@@ -7,11 +7,12 @@ use crate::context::{
     Call, Caller, Outcome, OwnedCall, Result, Server, SqlResult, validate_short_text,
 };
 use crate::paging::time::{Hours, Zone};
-use crate::paging::{alerts, arguments, lists};
+use crate::paging::{alerts, arguments, lists, monitors};
 use hubbub_auth::records::Account;
 use hubbub_auth::{AccessControl, Visibility, changes_channel};
 use hubbub_broker::Login;
 use hubbub_broker::quota::exceeded;
+use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::{Pattern, fold_case, overlap};
 use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::protocol::conversation::ConversationChange;
@@ -51,6 +52,8 @@ struct Change {
     ended: Vec<Silence>,
     /// All other silences of the hub.
     others: Vec<Silence>,
+    /// The number of monitors that need one which the new silence covers, and that it does not cover.
+    exposed_dependents: usize,
 }
 
 /// Sets, plans, changes or lifts a silence of a channel or pattern.
@@ -166,6 +169,7 @@ fn write(
         new: None,
         ended,
         others,
+        exposed_dependents: 0,
     };
 
     if !is_lifting {
@@ -176,6 +180,10 @@ fn write(
         }
         check_quota(call, &new, &change.others)?;
         change.new = Some(new);
+        let causes = monitors::db::needed(sql, pattern)?;
+        let mut dependents = monitors::needs::dependents(sql, &causes)?;
+        dependents.retain(|name| !pattern.matches(name));
+        change.exposed_dependents = dependents.len();
     } else if change.ended.is_empty() && author.is_none() {
         if let Some(other) = change.others.iter().rfind(|other| is_meant(other)) {
             let message = format!(
@@ -318,6 +326,12 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
             warning = warning.with_hint("to lift a planned silence, give its start with --from");
         }
         warnings.push(warning);
+    }
+    if change.exposed_dependents > 0 {
+        let monitors = pluralize(change.exposed_dependents, "monitor");
+        let message = format!("this does not hold the pages of {monitors} with a need for it");
+        let hint = "for maintenance, silence those too";
+        warnings.push(WarningCode::Remains.saying(message).with_hint(hint));
     }
     if let Some(new) = &change.new {
         let period = describe_period(new, |at| call.caller.zone.readable(at));

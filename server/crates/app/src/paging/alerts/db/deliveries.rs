@@ -203,6 +203,31 @@ pub fn update_delivery(
         .map(drop)
 }
 
+/// Returns since when the page with this id waits for a check of its probe, if it does.
+pub(crate) fn recheck_since(sql: &mut dyn Sql, id: i64) -> Result<Option<Timestamp>, Error> {
+    let select = "SELECT recheck_ms FROM alert_delivery WHERE id = $1 AND recheck_ms <= now_ms()";
+    sql.query_opt(select, &[&id])
+}
+
+/// Sets [`recheck_since`].
+pub(crate) fn set_recheck_since(
+    sql: &mut dyn HubLock,
+    id: i64,
+    since: Option<Timestamp>,
+) -> Result<(), Error> {
+    let update = "UPDATE alert_delivery SET recheck_ms = $2 WHERE id = $1";
+    sql.execute(update, &[&id, &since]).map(drop)
+}
+
+/// Returns `true` if a destination has pending pages that were queued before its latest error.
+pub(crate) fn has_delayed_pages(sql: &mut dyn Sql, destination: QueueId) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM alert_delivery JOIN destination ON queue = destination
+        WHERE destination = $1 AND state IN ('queued', 'retrying') AND step >= 0
+            AND queued_ms <= error_ms
+        LIMIT 1";
+    sql.exists(select, &[&destination])
+}
+
 /// Returns the id of the latest page about an alert that was sent to a destination.
 pub fn latest_sent_page(
     sql: &mut dyn Sql,

@@ -421,6 +421,16 @@ pub fn has_failed_since(
     sql.query_one(select, &[&destination, &since])
 }
 
+/// Returns `true` if any attempt of a destination has failed at `since` or later.
+pub(crate) fn has_had_error_since(
+    sql: &mut dyn Sql,
+    destination: DestinationId,
+    since: Timestamp,
+) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM destination WHERE queue = $1 AND error_ms >= $2";
+    sql.exists(select, &[&destination, &since])
+}
+
 /// Returns when a destination's token bucket for pages is full again.
 pub fn bucket_full(sql: &mut dyn Sql, destination: DestinationId) -> Result<Timestamp, Error> {
     let select = "SELECT bucket_full_ms FROM destination WHERE queue = $1";

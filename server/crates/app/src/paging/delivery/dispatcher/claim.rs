@@ -14,6 +14,7 @@ use crate::paging::delivery::job::{
 };
 use crate::paging::delivery::{Destination, ack_denial, quota};
 use crate::paging::health::watchdog;
+use crate::paging::monitors::recheck;
 use crate::paging::oncall::coverage::Coverage;
 use crate::paging::oncall::hand_over;
 use hubbub_auth::digest;
@@ -38,6 +39,11 @@ const MAX_CLAIM_BYTES: usize = 256 << 10;
 /// The longest that a held job waits before it is checked again, because a silence may be lifted
 /// early.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often a page that waits for a check of its probe looks for the result.
+const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long collected resolutions wait for the delayed pages of their destination, which may join them.
+const MAX_COLLECTION_MS: i64 = 180_000;
 
 /// A page by call or text message that has waited this long is dropped. The next repeat makes a new one.
 const MAX_PAID_AGE_MS: i64 = 3_600_000;
@@ -409,9 +415,37 @@ fn decide(
         {
             return Ok(Decision::Cancel(None));
         }
+        if let Some(alert) = alert.filter(|_| held_until.is_none())
+            && awaits_checks(recorder, destination, job, notice, &alert)?
+        {
+            return Ok(Decision::Postpone(CHECK_POLL_INTERVAL));
+        }
     }
 
     Ok(held_until.map_or(Decision::Send, |until| hold(until, now)))
+}
+
+/// Returns `true` if a job waits for the checks of probes whose pages its destination has delayed: a
+/// page for its own, and a collected resolution for all, so that what has ended is told together.
+fn awaits_checks(
+    recorder: &mut Recorder<'_>,
+    destination: &Destination,
+    job: &Job,
+    notice: &AlertNotice,
+    alert: &Alert,
+) -> Result<bool, Error> {
+    let Recorder {
+        sql, now, wakeups, ..
+    } = recorder;
+    if job.owner.as_deref() == Some(COUNTED_OWNER) {
+        let may_wait = now.ms_since(job.created_at) < MAX_COLLECTION_MS;
+        return Ok(may_wait && alerts::db::has_delayed_pages(*sql, destination.id)?);
+    }
+    let is_probed = notice.reason.is_page() && alert.is_unresolved() && alert.has_monitor_header();
+    if !is_probed || !destination.has_delayed(*sql, job)? {
+        return Ok(false);
+    }
+    recheck::must_wait(*sql, alert, notice.record, *now, wakeups)
 }
 
 /// Makes a silent update wait for a token, and for the notification of the message that it `replaces`.

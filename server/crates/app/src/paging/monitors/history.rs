@@ -1,0 +1,101 @@
+//! The changes of each monitor's state, from which its [uptime](super::uptime) is computed.
+//!
+//! The state follows the verdicts, and not the alerts. So a fault counts although it is tolerated,
+//! held or resolved by hand.
+
+use super::monitor::Monitor;
+use super::state;
+use hubbub_shared::Timestamp;
+use hubbub_shared::protocol::limits::{MAX_STATE_CHANGES, MAX_UPTIME_SPAN};
+use hubbub_store::{Error, HubLock, Sql, SqlExt};
+use std::collections::HashMap;
+
+/// A time, and whether a monitor was up from then on. That is `None` if it is unknown.
+pub(super) type StateChange = (Timestamp, Option<bool>);
+
+/// Returns whether all is as a monitor expects, or `None` if it has no evidence.
+pub(super) fn is_up(monitor: &Monitor, now: Timestamp) -> Option<bool> {
+    if state::has_lapsed(monitor, now) {
+        // That a probe makes no checks says nothing about its target.
+        return (!monitor.definition.is_probe()).then_some(false);
+    }
+    if monitor.breaks_expectation() {
+        return Some(false);
+    }
+
+    let verdicts = &monitor.state.verdicts;
+    let mut expectations = monitor.active_rules().filter(|(rule, _)| !rule.is_warning);
+    let is_judged = expectations.all(|(rule, state)| {
+        state.is_some_and(|state| state.verdict.is_some())
+            && !verdicts.blind.contains_key(rule.key())
+    });
+    let has_reported = monitor.state.is_passing || !verdicts.rules.is_empty();
+    (is_judged && has_reported).then_some(true)
+}
+
+/// Stores the state of a channel's monitor, if it has changed. The monitor must have its row.
+pub(super) fn record(
+    sql: &mut dyn HubLock,
+    monitor: &Monitor,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let channel = &monitor.definition.channel;
+    let is_up = is_up(monitor, now);
+    let select =
+        "SELECT at_ms, is_up FROM monitor_change WHERE channel = $1 ORDER BY at_ms DESC LIMIT 1";
+    let last: Option<StateChange> = sql.query_opt(select, &[channel])?;
+    if last.is_some_and(|(_, was_up)| was_up == is_up) {
+        return Ok(());
+    }
+
+    // A check that fails may take until its timeout to say so.
+    let at = match (last, monitor.state.success_at) {
+        (Some(_), Some(checked_at)) if monitor.definition.is_probe() && is_up.is_some() => {
+            checked_at
+        }
+        _ => now,
+    };
+    let at = last.map_or(at, |(last_at, _)| at.max(last_at));
+    let upsert = "INSERT INTO monitor_change (channel, at_ms, is_up) VALUES ($1, $2, $3)
+        ON CONFLICT (channel, at_ms) DO UPDATE SET is_up = excluded.is_up";
+    sql.execute(upsert, &[channel, &at, &is_up])?;
+
+    // The last change before the longest span gives the state at its start.
+    let trim = "DELETE FROM monitor_change WHERE channel = $1 AND at_ms < (
+        SELECT max(at_ms) FROM (
+            SELECT max(at_ms) AS at_ms FROM monitor_change WHERE channel = $1 AND at_ms <= $2
+            UNION ALL SELECT at_ms FROM (SELECT at_ms FROM monitor_change WHERE channel = $1
+                ORDER BY at_ms DESC LIMIT 1 OFFSET $3) AS oldest
+        ) AS bounds)";
+    let expiry = now - MAX_UPTIME_SPAN;
+    sql.execute(trim, &[channel, &expiry, &(MAX_STATE_CHANGES - 1)])
+        .map(drop)
+}
+
+/// Returns the changes of the monitors of `channels`, each oldest first.
+pub(super) fn load(
+    sql: &mut dyn Sql,
+    channels: &[String],
+) -> Result<HashMap<String, Vec<StateChange>>, Error> {
+    let select = "SELECT channel, at_ms, is_up FROM monitor_change WHERE channel = ANY($1)
+        ORDER BY channel, at_ms";
+    let mut changes = HashMap::<_, Vec<_>>::new();
+    for (channel, change) in sql.query::<(String, StateChange)>(select, &[&channels])? {
+        changes.entry(channel).or_default().push(change);
+    }
+    Ok(changes)
+}
+
+/// Returns when the latest fault of a channel's monitor began.
+pub(super) fn failed_at(sql: &mut dyn Sql, channel: &str) -> Result<Option<Timestamp>, Error> {
+    let select = "SELECT at_ms FROM monitor_change WHERE channel = $1 AND NOT is_up
+        ORDER BY at_ms DESC LIMIT 1";
+    sql.query_opt(select, &[&channel])
+}
+
+/// Deletes the changes that a clock that was ahead has left in the future. The timers of the monitors
+/// then store their states again.
+pub(crate) fn rewind(sql: &mut dyn HubLock, now: Timestamp) -> Result<(), Error> {
+    sql.execute("DELETE FROM monitor_change WHERE at_ms > $1", &[&now])
+        .map(drop)
+}

@@ -1,0 +1,126 @@
+//! The faults whose alerts another monitor's failure can hold, and the time that they get after it.
+//! Performs no I/O.
+
+use super::monitor::{Hold, Monitor};
+use super::rules::{Rule, RuleState};
+use super::{runs, state};
+use hubbub_shared::Timestamp;
+use std::ops::Range;
+
+/// How long after a report was lost the failure that has caused it may be noticed.
+const DETECTION_MS: i64 = 60_000;
+/// How long a device or a service may take to come back after its cause.
+const STARTUP_MS: i64 = 120_000;
+
+/// A fault whose alert is due.
+pub(super) struct Fault {
+    pub kind: FaultKind,
+    pub priority: u8,
+    /// When the monitor last reported well. It is the epoch if it never has, or if the fault is over.
+    pub well_at: Timestamp,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FaultKind {
+    /// A report is missing that was due at this time.
+    Missed(Timestamp),
+    /// A job has last reported a failure at this time.
+    Failed(Timestamp),
+    /// A probe's checks fail. It tolerates that for this many milliseconds.
+    Probed(i64),
+    /// A device's last value has grown too old, after this many milliseconds.
+    Aged(i64),
+}
+
+impl Monitor {
+    /// Returns the rules that may be held, and whose alerts are not open.
+    fn holdable_rules(&self) -> impl Iterator<Item = (&Rule, &RuleState)> {
+        let rules = self.active_rules().filter(|(rule, _)| rule.may_be_held());
+        rules.filter_map(|(rule, state)| Some((rule, state.filter(|state| !state.is_open)?)))
+    }
+
+    /// Returns the most urgent fault that would open an alert `now`, unless it were held.
+    pub(super) fn holdable_fault(&self, now: Timestamp) -> Option<Fault> {
+        let state = &self.state;
+        let well_at = state.well_at().unwrap_or(Timestamp::EPOCH);
+        let fault = |kind, priority, is_over| Fault {
+            kind,
+            priority,
+            well_at: if is_over { Timestamp::EPOCH } else { well_at },
+        };
+
+        let mut faults = Vec::new();
+        for (rule, rule_state) in self.holdable_rules() {
+            if rule_state.opens_at(rule).is_some_and(|at| at <= now) {
+                let kind = if rule.is_probed() {
+                    FaultKind::Probed(rule.for_ms())
+                } else {
+                    FaultKind::Aged(rule_state.since.ms_since(well_at) + rule.for_ms())
+                };
+                faults.push(fault(kind, rule.priority, rule_state.fault().is_none()));
+            }
+        }
+        // A probe that makes no checks is the hub's own fault.
+        if !self.definition.is_probe() && state::deadline(self).is_some_and(|at| at <= now) {
+            let priority = self.definition.priority;
+            faults.push(if state.failure.is_some() {
+                let failed_at = runs::last_result_at(state).unwrap_or(now);
+                fault(FaultKind::Failed(failed_at), priority, state.is_passing)
+            } else {
+                let due_at = state::expected_at(state).unwrap_or(now);
+                fault(FaultKind::Missed(due_at), priority, false)
+            });
+        }
+        faults.into_iter().max_by_key(|fault| fault.priority)
+    }
+
+    /// Returns the highest priority of the faults that may be held, including tolerated ones.
+    pub(super) fn endangered_priority(&self, now: Timestamp) -> Option<u8> {
+        let probed = self.holdable_rules().filter(|(rule, _)| rule.is_probed());
+        let tolerated = probed.filter_map(|(rule, state)| state.fault().map(|_| rule.priority));
+        let due = self.holdable_fault(now).map(|fault| fault.priority);
+        tolerated.chain(due).max()
+    }
+
+    /// Forgets the held faults that have ended, so that they never open an alert.
+    pub(super) fn forgive(&mut self) {
+        let state = &mut self.state;
+        for rule in self.rules.iter().filter(|rule| rule.may_be_held()) {
+            if let Some(rule_state) = state.verdicts.rules.get_mut(rule.key())
+                && rule_state.fault().is_none()
+                && rule_state.unreported.take().is_some()
+            {
+                rule_state.bad_ms = 0;
+            }
+        }
+        if state.is_passing {
+            state.failure = None;
+        }
+    }
+
+    /// Returns until when the monitor may report after the `outage` of a cause, or `None` if that does
+    /// not explain its `fault`.
+    ///
+    /// It gets that time only once, however often its causes fail, so that they cannot hide it forever.
+    pub(super) fn deadline_after_outage(
+        &self,
+        fault: &Fault,
+        hold: &Hold,
+        outage: &Range<Timestamp>,
+    ) -> Option<Timestamp> {
+        let is_affected = |at: Timestamp| {
+            let is_covered = outage.start.sub_ms(DETECTION_MS) <= at || hold.cause.is_some();
+            is_covered && at <= outage.end.add_ms(STARTUP_MS)
+        };
+        let needed_ms = match fault.kind {
+            FaultKind::Probed(ms) | FaultKind::Aged(ms) => ms,
+            FaultKind::Missed(at) if !is_affected(at) => return None,
+            FaultKind::Failed(at) if !is_affected(at) || at > outage.end => return None,
+            FaultKind::Missed(_) | FaultKind::Failed(_) => {
+                state::deadline_after(&self.state, outage.end)?.ms_since(outage.end)
+            }
+        };
+        let left_ms = (needed_ms - hold.spent_ms).max(needed_ms.min(STARTUP_MS));
+        Some(outage.end.add_ms(left_ms))
+    }
+}
