@@ -1,6 +1,7 @@
 //! The uptime of monitors, and the public status page.
 
-use crate::{Rfc3339, Timestamp};
+use crate::rfc3339::Rfc3339;
+use crate::timestamp::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -170,6 +170,29 @@ fn every_key_survives_an_export() {
 }
 
 #[test]
+fn needs_apply_in_any_order_but_not_in_a_cycle() {
+    let hub = team_hub(&[]);
+    let file = |a: &str, b: &str| {
+        format!(
+            "monitor = [{{ channel = 'net.a', every = '1d', needs = [{a}] }},
+                {{ channel = 'net.b', every = '1d', needs = [{b}] }}]"
+        )
+    };
+    for (a, b) in [("'net.b'", ""), ("", "'net/a'"), ("'net.b'", "")] {
+        let applied = apply(&hub, &file(a, b));
+        assert!(!applied.ok().contains("no monitor"), "{applied:?}");
+    }
+
+    let before = export(&hub);
+    let cycle = apply(&hub, &file("'net.b'", "'net.a'"));
+    assert!(cycle.stderr.contains("cycle"), "{cycle:?}");
+    assert_eq!(export(&hub), before);
+
+    let typo = run(&hub, "diff hub.toml", &file("'net.c'", ""), &[]);
+    assert!(typo.stdout.contains("net.c, which has no monitor"));
+}
+
+#[test]
 fn each_mistake_has_its_line_and_nothing_changes() {
     let hub = team_hub(&[]);
     let valid = "[[monitor]]\nchannel = \"first\"\nevery = \"1d\"\n";

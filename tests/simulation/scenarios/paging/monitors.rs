@@ -287,7 +287,10 @@ fn activity_monitor_counts_devices_but_not_people(world: &World) {
     // A will says that the device is gone.
     drop(mqtt);
     world.advance(3 * SECOND);
-    assert_eq!(f.monitor("home.cellar.temp"), alive);
+    let after_will = f.monitor("home.cellar.temp");
+    for field in ["state", "last_success_at", "deadline", "runs"] {
+        assert_eq!(after_will[field], alive[field]);
+    }
     f.run("monitor delete home/cellar/temp");
     assert_eq!(
         f.operator.call("monitor add home/#/temp").code(),

@@ -19,8 +19,8 @@ pub(crate) const FOLLOW_UP_JOB_PRIORITY: u8 = 1;
 /// The start of the key of a page's job, by which the store also recognizes it.
 const PAGE_KEY_PREFIX: &str = "page-";
 
-/// The job owner of the resolutions of alerts whose pages were only counted in a bundle. They are
-/// bundled too.
+/// The job owner of the resolutions of alerts whose pages were only counted in a bundle, or could
+/// not be sent in time. They are bundled too.
 pub(crate) const COUNTED_OWNER: &str = "$alerts/counted";
 
 /// The job owner of the notifications about questions. Each needs its own buttons, so none is bundled.

@@ -14,6 +14,10 @@ use std::time::Duration;
 
 /// How long a check may take to start and to be saved, besides its timeout.
 const LATENCY: Duration = Duration::from_secs(5);
+/// How often a page looks for the result of the check that it has requested.
+const CHECK_POLL: Duration = Duration::from_secs(1);
+/// How often a page looks whether its probe has failed again, while its alert is about to resolve.
+const RECOVERY_POLL: Duration = Duration::from_secs(10);
 
 /// Returns `true` if a probe's checks have opened an alert.
 pub(crate) fn is_probed(sql: &mut dyn Sql, alert: &Alert) -> Result<bool, Error> {
@@ -24,20 +28,21 @@ pub(crate) fn is_probed(sql: &mut dyn Sql, alert: &Alert) -> Result<bool, Error>
     Ok(monitor.is_some_and(|monitor| monitor.is_probe()))
 }
 
-/// Returns `true` if the delayed page of an open alert must wait. `record` is the id of its delivery.
-pub(crate) fn must_wait(
+/// Returns how long the delayed page of an open alert must wait before it asks again, or `None` if it
+/// is to be sent. `record` is the id of its delivery.
+pub(crate) fn delay(
     sql: &mut dyn HubLock,
     alert: &Alert,
     record: i64,
     now: Timestamp,
     wakeups: &mut Wakeups,
-) -> Result<bool, Error> {
+) -> Result<Option<Duration>, Error> {
     let Some(row) = db::find(sql, &alert.channel)? else {
-        return Ok(false);
+        return Ok(None);
     };
     let rule = row.state.verdicts.rules.get(&alert.key);
     let (Some(probe), Some(rule)) = (row.definition.source.probe(), rule) else {
-        return Ok(false);
+        return Ok(None);
     };
     let checked_at = row.state.success_at.unwrap_or(Timestamp::EPOCH);
     let check_time = probe.timeout() + LATENCY;
@@ -46,7 +51,7 @@ pub(crate) fn must_wait(
     let lifetime_ms = row.definition.check_lifetime_ms().unwrap_or(0);
     let is_good = rule.verdict.as_ref().is_some_and(|verdict| verdict.holds);
     if is_good && now < checked_at.add_ms(lifetime_ms) + LATENCY {
-        return Ok(true);
+        return Ok(Some(RECOVERY_POLL));
     }
 
     let since = match alerts::db::recheck_since(sql, record)? {
@@ -61,5 +66,5 @@ pub(crate) fn must_wait(
     if since.is_some() {
         wakeups.hints.insert(Hint::Check(alert.channel.clone()));
     }
-    Ok(since.is_some())
+    Ok(since.map(|_| CHECK_POLL))
 }

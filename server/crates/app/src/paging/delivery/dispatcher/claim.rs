@@ -31,6 +31,7 @@ use hubbub_shared::protocol::limits::MAX_SECURITY_NOTICE_DELAY;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::queue::{self, ClaimOrder, Job, envelope};
 use hubbub_store::{Error, Sql};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,8 +41,8 @@ const MAX_CLAIM_BYTES: usize = 256 << 10;
 /// early.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How often a page that waits for a check of its probe looks for the result.
-const CHECK_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a collected resolution looks whether it may be sent.
+const COLLECTION_POLL: Duration = Duration::from_secs(5);
 /// How long collected resolutions wait for the delayed pages of their destination, which may join them.
 const MAX_COLLECTION_MS: i64 = 180_000;
 
@@ -188,7 +189,8 @@ fn check_jobs(
     let access = &recorder.service.access;
     let quotas = destination.target.quotas(&table.providers);
     let mut jobs = Vec::new();
-    for job in due {
+    let mut remaining = VecDeque::from_iter(due);
+    while let Some(job) = remaining.pop_front() {
         let decoded = match envelope::decode::<DeliveryJob>(job) {
             Ok(decoded) => decoded,
             Err(error) => {
@@ -246,7 +248,14 @@ fn check_jobs(
                 continue;
             };
             attempt.bundled = bundled.into();
-        } else if job.owner.as_deref() == Some(COUNTED_OWNER) {
+        } else if is_counted(job) {
+            // A webhook's jobs are leased together, and only those that are not leased can be bundled.
+            let others = remaining.iter().filter(|other| is_counted(other));
+            queue::release(
+                recorder.sql,
+                &Vec::from_iter(others.map(|other| other.lease)),
+            )?;
+            remaining.retain(|other| !is_counted(other));
             attempt.bundled = bundle::gather_resolutions(recorder, destination, job)?.into();
         }
         delivery.more += attempt.bundled.len() as u64;
@@ -283,6 +292,11 @@ fn check_jobs(
         buckets,
         has_more: !due.is_empty(),
     })
+}
+
+/// Returns `true` for a resolution that is collected, and bundled with others.
+fn is_counted(job: &Job) -> bool {
+    job.owner.as_deref() == Some(COUNTED_OWNER)
 }
 
 /// Cancels a notification to a person who has read its message, or whose notification level excludes
@@ -410,42 +424,43 @@ fn decide(
             return Ok(Decision::Postpone(RECHECK_INTERVAL));
         }
         if follow_up.is_some()
-            && job.owner.as_deref() != Some(COUNTED_OWNER)
+            && !is_counted(job)
             && !alerts::db::wants_follow_up(recorder.sql, notice.alert, destination.id)?
         {
             return Ok(Decision::Cancel(None));
         }
         if let Some(alert) = alert.filter(|_| held_until.is_none())
-            && awaits_checks(recorder, destination, job, notice, &alert)?
+            && let Some(delay) = await_checks(recorder, destination, job, notice, &alert)?
         {
-            return Ok(Decision::Postpone(CHECK_POLL_INTERVAL));
+            return Ok(Decision::Postpone(delay));
         }
     }
 
     Ok(held_until.map_or(Decision::Send, |until| hold(until, now)))
 }
 
-/// Returns `true` if a job waits for the checks of probes whose pages its destination has delayed: a
+/// Returns how long a job waits for the checks of probes whose pages its destination has delayed: a
 /// page for its own, and a collected resolution for all, so that what has ended is told together.
-fn awaits_checks(
+fn await_checks(
     recorder: &mut Recorder<'_>,
     destination: &Destination,
     job: &Job,
     notice: &AlertNotice,
     alert: &Alert,
-) -> Result<bool, Error> {
+) -> Result<Option<Duration>, Error> {
     let Recorder {
         sql, now, wakeups, ..
     } = recorder;
-    if job.owner.as_deref() == Some(COUNTED_OWNER) {
+    if is_counted(job) {
         let may_wait = now.ms_since(job.created_at) < MAX_COLLECTION_MS;
-        return Ok(may_wait && alerts::db::has_delayed_pages(*sql, destination.id)?);
+        let must_wait = may_wait && alerts::db::has_delayed_pages(*sql, destination.id)?;
+        return Ok(must_wait.then_some(COLLECTION_POLL));
     }
     let is_probed = notice.reason.is_page() && alert.is_unresolved() && alert.has_monitor_header();
     if !is_probed || !destination.has_delayed(*sql, job)? {
-        return Ok(false);
+        return Ok(None);
     }
-    recheck::must_wait(*sql, alert, notice.record, *now, wakeups)
+    recheck::delay(*sql, alert, notice.record, *now, wakeups)
 }
 
 /// Makes a silent update wait for a token, and for the notification of the message that it `replaces`.

@@ -1,0 +1,80 @@
+//! The pages of probes that could not be sent at once, as when the hub has lost its uplink.
+
+use crate::fixture::{Fixture, NOTHING, Webhook, text};
+use hubbub_simulation::{MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_tests::environment::receiver::Response;
+use serde_json::Value;
+
+simulate!(
+    what_has_ended_is_told_once,
+    site_that_is_still_down_pages,
+    route_to_a_program_gets_every_event,
+);
+
+const SITES: [&str; 6] = ["s1", "s2", "s3", "s4", "s5", "s6"];
+
+/// Makes all sites and the `hook` fail for four minutes. They are checked at different times.
+fn lose_uplink(world: &World, f: &mut Fixture, hook: &Webhook, failure: Response) {
+    for site in SITES {
+        f.run(&format!("monitor add {site} probe={}", Receiver.url(site)));
+        world.advance(9 * SECOND);
+    }
+    for path in SITES.into_iter().chain([&*hook.path]) {
+        Receiver.respond(path, failure);
+    }
+    world.advance(4 * MINUTE);
+    assert_eq!(f.unresolved().len(), SITES.len());
+}
+
+/// Makes the `hook` and these `sites` work again. Returns the events about sites that follow.
+fn regain_uplink(world: &World, hook: &Webhook, sites: &[&str]) -> Vec<Value> {
+    Receiver.take(&hook.path);
+    for path in sites.iter().chain([&&*hook.path]) {
+        Receiver.respond(path, Response::OK);
+    }
+    world.advance(4 * MINUTE);
+    let events = Receiver.take(&hook.path).into_iter().map(|it| it.json());
+    Vec::from_iter(events.filter(|event| SITES.iter().any(|site| event["channel"] == *site)))
+}
+
+fn what_has_ended_is_told_once(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let hook = f.person("ann");
+    f.run("policy set all channels=> person:ann");
+    lose_uplink(world, &mut f, &hook, Response::Refuse);
+    let events = regain_uplink(world, &hook, &SITES);
+    let [summary] = &events[..] else {
+        panic!("{events:#?}");
+    };
+    assert_eq!(summary["type"], "alert.resolved");
+    assert_eq!(summary["more"], 5);
+    assert!(text(&summary["data"]).contains("could not be reached"));
+
+    // If packets are dropped, the page that is on its way when the link returns arrives.
+    lose_uplink(world, &mut f, &hook, Response::Hold);
+    let events = regain_uplink(world, &hook, &SITES);
+    let types = Vec::from_iter(events.iter().map(|event| text(&event["type"])));
+    assert_eq!(types, ["alert.opened", "alert.resolved", "alert.resolved"]);
+    assert_eq!(f.unresolved(), NOTHING);
+}
+
+fn site_that_is_still_down_pages(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.pager(">", "hook", "repeat=1d");
+    lose_uplink(world, &mut f, &hook, Response::Refuse);
+    let events = regain_uplink(world, &hook, &SITES[1..]);
+    let [page, summary] = &events[..] else {
+        panic!("{events:#?}");
+    };
+    assert_eq!([&page["type"], &page["channel"]], ["alert.opened", "s1"]);
+    assert_eq!(summary["type"], "alert.resolved");
+    assert_eq!(summary["more"], 4);
+}
+
+fn route_to_a_program_gets_every_event(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook(">", "hook", "");
+    lose_uplink(world, &mut f, &hook, Response::Refuse);
+    let events = regain_uplink(world, &hook, &SITES);
+    assert_eq!(events.len(), 2 * SITES.len());
+}
