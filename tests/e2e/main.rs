@@ -29,3 +29,4 @@ mod storage;
 mod systemd;
 mod terminal;
 mod tls;
+mod uplink;

@@ -8,6 +8,7 @@ use crate::hub::{self, Builder, Hub};
 use crate::prerequisite;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
+use std::net::TcpListener;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -135,6 +136,19 @@ impl Network {
         format!("{SUBNET}.1")
     }
 
+    /// Returns a listener on a free port of the namespace `index`.
+    pub fn listen(&self, index: usize) -> TcpListener {
+        let path = format!("/run/netns/{}", self.namespaces[index]);
+        let addr = (self.addrs[index].clone(), 0);
+        // A socket stays in the namespace of the thread that has created it.
+        let thread = std::thread::spawn(move || {
+            enter(&File::open(path)?)?;
+            TcpListener::bind(addr)
+        });
+        let listener = thread.join().expect("the thread has panicked");
+        listener.expect("failed to listen in a namespace")
+    }
+
     /// Starts one server per namespace, each with `--join` for all its peers.
     pub fn start_servers(&self) -> Vec<Hub> {
         self.start_servers_with(|peers| {
@@ -204,7 +218,7 @@ impl Network {
 
     /// Drops packets from `peers` to server `index` that match the nftables expression `rule`.
     pub fn block_inbound_from(&self, index: usize, peers: &[usize], rule: &str) {
-        self.add_drop_rule(index, "input", "saddr", peers, rule);
+        self.add_drop_rule(index, "input", "saddr", &self.addr_list(peers), rule);
     }
 
     /// Drops packets from server `index` to all peers.
@@ -214,7 +228,16 @@ impl Network {
 
     /// Drops packets from server `index` to `peers`.
     pub fn block_outbound_to(&self, index: usize, peers: &[usize]) {
-        self.add_drop_rule(index, "output", "daddr", peers, "");
+        self.add_drop_rule(index, "output", "daddr", &self.addr_list(peers), "");
+    }
+
+    /// Drops packets from the creating thread's namespace to the namespace `index`.
+    pub fn cut_off(&self, index: usize) {
+        self.add_drop_rule(index, "input", "saddr", &self.bridge_addr(), "");
+    }
+
+    fn addr_list(&self, peers: &[usize]) -> String {
+        Vec::from_iter(peers.iter().map(|peer| self.addr(*peer))).join(", ")
     }
 
     fn peers(&self, index: usize) -> Vec<usize> {
@@ -223,27 +246,15 @@ impl Network {
             .collect()
     }
 
-    fn add_drop_rule(
-        &self,
-        index: usize,
-        hook: &str,
-        addr_field: &str,
-        peers: &[usize],
-        rule: &str,
-    ) {
+    fn add_drop_rule(&self, index: usize, hook: &str, addr_field: &str, addrs: &str, rule: &str) {
         let nft_add = format!("ip netns exec {} nft add", self.namespaces[index]);
-        let peers: Vec<&str> = peers
-            .iter()
-            .map(|peer| self.addrs[*peer].as_str())
-            .collect();
         let run_or_panic = |line: String| run(&line).unwrap_or_else(|error| panic!("{error}"));
         run_or_panic(format!("{nft_add} table inet partition"));
         run_or_panic(format!(
             "{nft_add} chain inet partition {hook} {{ type filter hook {hook} priority 0 ; }}"
         ));
         run_or_panic(format!(
-            "{nft_add} rule inet partition {hook} ip {addr_field} {{ {} }} {rule} drop",
-            peers.join(", ")
+            "{nft_add} rule inet partition {hook} ip {addr_field} {{ {addrs} }} {rule} drop"
         ));
     }
 
