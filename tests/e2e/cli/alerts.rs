@@ -346,7 +346,8 @@ fn monitor_is_added_and_deleted() {
             .ok()
             .contains("/v1/ping/hb_")
     );
-    assert!(run(&hub, "monitor list").ok().contains(" every 1d "));
+    let named = run(&hub, "monitor list backups");
+    assert!(named.ok().contains(" every 1d\n") && named.ok().contains("\ndeadline: "));
     let [first, second] = [(); 2].map(|()| run(&hub, "monitor regenerate backups"));
     assert!(second.ok().contains("/v1/ping/hb_") && second.ok() != first.ok());
     assert!(second.ok().contains("the old one no longer works"));
@@ -355,6 +356,60 @@ fn monitor_is_added_and_deleted() {
     assert!(run(&hub, "monitors backups").ok().contains(" success "));
     run(&hub, "monitor delete backups").ok();
     assert_eq!(run(&hub, "monitors").ok(), "");
+}
+
+#[test]
+fn monitors_are_listed_with_the_cause_on_top() {
+    let hub = Hub::start();
+    let run = |line: &str| start_as_owner(&hub, line).finish();
+    let add = |channel: &str, options: &str| {
+        let reply = run(&format!("monitor add {channel} --every 1d{options} --json")).json();
+        let url = reply[0]["ping_url"].as_str().unwrap();
+        format!("POST {}", &url[url.find("/v1/").unwrap()..])
+    };
+    let ping = |request: &str, status: u8| {
+        let response = hub.http(&format!("{request}/{status}"), &[], "");
+        assert_eq!(response.status, 200);
+    };
+    // The hub holds an alert only for a cause that pages somebody.
+    let webhook = start_webhook(&["204 No Content"; 8]);
+    run(&format!("route add net.router {webhook}")).ok();
+    ping(&add("backups.db", ""), 0);
+    ping(&add("net.router", ""), 1);
+    ping(&add("apps.wiki", " --needs net.router"), 1);
+    ping(&add("mail", ""), 1);
+    run("silence apps.shop 1h").ok();
+    ping(&add("apps.shop", ""), 1);
+
+    let list = run("monitors --span 1m");
+    let lines = Vec::from_iter(list.ok().lines());
+    assert!(lines[0].starts_with("CHANNEL") && lines[0].contains(" LAST 1m "));
+    let rows = lines[1..].iter().map(|line| {
+        let cells = Vec::from_iter(line.split_whitespace());
+        assert_eq!(cells[2].chars().count(), 30, "{line}");
+        assert!(line.chars().count() <= 120, "{line}");
+        format!("{} {}", cells[0], cells[1])
+    });
+    let expected = [
+        "net.router down",
+        "apps.wiki down",
+        "mail down",
+        "apps.shop down",
+        "backups.db up",
+    ];
+    assert_eq!(Vec::from_iter(rows), expected);
+    assert!(lines[1].contains("█    0.00%"), "{list:?}");
+    assert!(lines[2].contains(" held by net.router"), "{list:?}");
+    assert!(lines[4].contains(" maintenance until "), "{list:?}");
+    assert!(lines[5].ends_with("▁  100.00%"), "{list:?}");
+    run("monitors --span 91d").failed(EXIT_REJECTED);
+
+    let changed = run("monitor add apps.wiki --public Wiki --note Upgrading");
+    let words = Vec::from_iter(changed.ok().split_whitespace()).join(" ");
+    assert!(
+        words.contains("needs: net.router public: Wiki note: Upgrading"),
+        "{words}"
+    );
 }
 
 #[test]

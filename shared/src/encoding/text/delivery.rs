@@ -283,6 +283,11 @@ pub(super) fn monitors(list: &MonitorsReply, rows: &mut RowWriter<'_>) -> String
 }
 
 fn monitor_row(monitor: &MonitorInfo, rows: &RowWriter<'_>) -> String {
+    let needs = monitor
+        .spec
+        .as_ref()
+        .map_or_default(|spec| spec.needs.join(","));
+    let percent = monitor.uptime.as_ref().and_then(|uptime| uptime.percent);
     let details = [
         field("every", monitor.every_s.map(format_seconds)),
         field("cron", monitor.cron.as_deref().map(quoted)),
@@ -299,7 +304,11 @@ fn monitor_row(monitor: &MonitorInfo, rows: &RowWriter<'_>) -> String {
         conditions_field(monitor, "expect", false),
         conditions_field(monitor, "warn", true),
         field("for", monitor.for_s.map(format_seconds)),
+        field("needs", (!needs.is_empty()).then(|| quoted(&needs))),
         field("devices", monitor.device_count),
+        field("uptime", percent.map(|percent| format!("{percent}%"))),
+        field("held_by", monitor.held_by.as_deref().map(quoted)),
+        rows.time_field("maintenance_until", monitor.maintenance_until),
         rows.time_field("success", monitor.last_success_at),
         rows.time_field("deadline", monitor.deadline),
         field("problem", monitor.problem.as_deref().map(quoted)),

@@ -4,6 +4,7 @@ pub(crate) mod alerts;
 pub(crate) mod ask;
 pub(crate) mod calendar;
 pub(crate) mod contacts;
+mod monitor_list;
 pub(crate) mod monitors;
 pub(crate) mod oncall;
 pub(crate) mod open;

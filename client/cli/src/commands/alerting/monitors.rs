@@ -1,8 +1,7 @@
 //! `hubbub monitor`: manages the monitors that open an alert when a job or a device does not report
 //! in time, a reading breaks a condition, or an address does not answer.
 
-use super::time_cell;
-use crate::commands::lists::print_list;
+use super::{monitor_list, parse_duration_argument};
 use crate::commands::messaging::schedules::format_timestamp;
 use crate::commands::runner::{Runner, TokenUse, read_if_dash};
 use crate::spec_args::{SPEC_TIMEOUT, SpecArgs};
@@ -11,12 +10,10 @@ use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorReply, MonitorsRe
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
 use hubbub_console::output::Output;
-use hubbub_console::table::{Table, key_values, or_dash};
+use hubbub_console::table::key_values;
 use hubbub_console::units::parse_timeout;
 use hubbub_shared::Op;
 use hubbub_shared::duration::format_seconds;
-use hubbub_shared::encoding::text::delivery::format_millis;
-use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::protocol::limits::MAX_PROBE_TIMEOUT;
 use hubbub_shared::protocol::spec::MonitorSpec;
 use serde::Serialize;
@@ -70,6 +67,8 @@ Examples:
   hubbub monitor add home/freezer/temp --every 10m --expect '< -15' --for 20m
   hubbub monitor add 'zigbee2mqtt/+' --warn 'battery > 15'
   hubbub monitor add web.shop --probe https://shop.example.org
+  hubbub monitor add web.shop --needs net.router
+  hubbub monitor add web.shop --public 'Online shop'
 
 A missed deadline, a reported failure, a bad reading or a failed check opens an alert in the \
 channel. It resolves when all is well again.
@@ -99,12 +98,20 @@ pub(crate) struct AddMonitorArgs {
 #[command(after_help = "\
 Examples:
   hubbub monitor list 'backups.>'
-  hubbub monitor list backups.db      (also shows the latest runs)
-  hubbub monitor list 'zigbee2mqtt/+' (also shows all devices of that monitor)")]
+  hubbub monitor list --span 24h
+  hubbub monitor list backups.db      (also shows its schedule and latest runs)
+  hubbub monitor list 'zigbee2mqtt/+' (also shows all devices of that monitor)
+
+Faults come first, and a cause before what it holds. Each cell of a bar is a 30th of the span:
+  ▁ up  ▄ short failure  █ long failure  ░ maintenance  · no data")]
 pub(crate) struct MonitorsArgs {
     /// List only channels that match this pattern
     #[serde(rename = "match")]
     pattern: Option<String>,
+    /// Period of the uptime, from 1m to 90d [default: 30d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration_argument)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    span: Option<String>,
 }
 
 /// Runs `hubbub monitor`.
@@ -123,7 +130,12 @@ pub(crate) async fn monitor(globals: &Globals, mut command: MonitorCommand) -> R
     };
     let hub = Runner::connect(&globals, token_use).await?;
     match &command {
-        MonitorCommand::List(args) => hub.print(Op::Monitors, args, print_monitors).await,
+        MonitorCommand::List(args) => {
+            hub.print(Op::Monitors, args, |list: &MonitorsReply, out| {
+                monitor_list::print(list, args.pattern.as_deref(), out)
+            })
+            .await
+        }
         MonitorCommand::Delete { .. } | MonitorCommand::Forget { .. } => {
             hub.confirm(Op::Monitor, &command).await
         }
@@ -154,41 +166,6 @@ async fn require_check(hub: &Runner<'_>, args: &AddMonitorArgs) -> Result<(), Fa
     Ok(())
 }
 
-fn print_monitors(list: &MonitorsReply, out: &mut Output) -> Result<(), Failure> {
-    let mut rows = Vec::new();
-    for monitor in &list.monitors {
-        rows.push((monitor.channel.clone(), monitor));
-        let devices = monitor.devices.iter();
-        rows.extend(devices.map(|device| (format!("- {}", device.channel), device)));
-    }
-    let mut table = Table::new(&rows)
-        .left("CHANNEL", |(name, _)| name)
-        .left("STATE", |(_, monitor)| monitor.state)
-        .left("KIND", |(_, monitor)| kind_name(monitor))
-        .left("SCHEDULE", |(_, monitor)| or_dash(schedule(monitor)))
-        .right("GRACE", |(_, monitor)| or_dash(grace(monitor)))
-        .left("LAST REPORT", |(_, monitor)| {
-            time_cell(monitor.last_success_at)
-        })
-        .left("DEADLINE", |(_, monitor)| time_cell(monitor.deadline));
-    if rows.iter().any(|(_, monitor)| summary(monitor).is_some()) {
-        table = table.left("DETAILS", |(_, monitor)| or_dash(summary(monitor)));
-    }
-    print_list(out, &table, "no monitors", list.truncated, &[])?;
-
-    for monitor in list.monitors.iter().filter(|row| !row.runs.is_empty()) {
-        let runs = Table::new(&monitor.runs)
-            .left("RUN", |run| format_timestamp(run.at))
-            .left("STATUS", |run| run.status)
-            .right("DURATION", |run| {
-                or_dash(run.duration_ms.map(format_millis))
-            });
-        out.line("")?;
-        out.text(&runs.render(out.style))?;
-    }
-    Ok(())
-}
-
 /// Prints a monitor with its verdict or its ping URL.
 fn print_monitor(reply: &MonitorReply, out: &mut Output) -> Result<(), Failure> {
     out.text(&key_values(&details(reply), out.style))?;
@@ -198,9 +175,8 @@ fn print_monitor(reply: &MonitorReply, out: &mut Output) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Returns the lines that describe a monitor that was added.
-fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
-    let monitor = &reply.monitor;
+/// Returns the lines that describe a monitor's options, and the verdicts of its conditions.
+pub(super) fn describe(monitor: &MonitorInfo) -> Vec<(&'static str, Option<String>)> {
     let kind = match (&monitor.probe, monitor.kind) {
         (Some(probe), _) => format!("probe of {}", probe.address),
         (None, MonitorKind::Ping) => "ping: the job reports each run".to_owned(),
@@ -213,10 +189,11 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
         ("deadline", monitor.deadline.map(format_timestamp)),
         ("for", monitor.for_s.map(format_seconds)),
     ];
-    if let Some(reading) = &reply.reading {
-        let at = format_timestamp(reading.at);
-        let text = format!("{} ({}, {at})", reading.data, reading.channel);
-        lines.push(("latest reading", Some(text)));
+    if let Some(spec) = &monitor.spec {
+        let needs = (!spec.needs.is_empty()).then(|| spec.needs.join(", "));
+        lines.push(("needs", needs));
+        lines.push(("public", spec.public.clone()));
+        lines.push(("note", spec.note.clone()));
     }
     for condition in &monitor.conditions {
         let verdict = match condition.holds {
@@ -230,6 +207,18 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
             "expect"
         };
         lines.push((name, Some(format!("{}: {verdict}", condition.condition))));
+    }
+    lines
+}
+
+/// Returns the lines that describe a monitor that was added.
+fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
+    let monitor = &reply.monitor;
+    let mut lines = describe(monitor);
+    if let Some(reading) = &reply.reading {
+        let at = format_timestamp(reading.at);
+        let text = format!("{} ({}, {at})", reading.data, reading.channel);
+        lines.push(("latest reading", Some(text)));
     }
     lines.push((
         "devices",
@@ -252,22 +241,6 @@ fn details(reply: &MonitorReply) -> Vec<(&'static str, Option<String>)> {
         }
     }
     lines
-}
-
-fn kind_name(monitor: &MonitorInfo) -> String {
-    match monitor.device_count {
-        Some(count) => pluralize(count, "device"),
-        None => monitor.kind.to_string(),
-    }
-}
-
-/// Returns a monitor's problem, or else what it checks besides its schedule.
-fn summary(monitor: &MonitorInfo) -> Option<String> {
-    let address = monitor.probe.iter().map(|probe| probe.address.as_str());
-    let conditions = monitor.conditions.iter().map(|it| it.condition.as_str());
-    let checks = Vec::from_iter(address.chain(conditions)).join(", ");
-    let checks = (!checks.is_empty()).then_some(checks);
-    monitor.problem.clone().or(checks)
 }
 
 fn schedule(monitor: &MonitorInfo) -> Option<String> {
