@@ -304,8 +304,29 @@ def freezer_temperature(age):
     return round(-19 + warming + math.sin(age / 800) * 0.8 * (1 - warming / 12), 1)
 
 
+def add_history(failures):
+    """Makes every monitor a month old. Each failure is a channel, its age in days and its duration in minutes."""
+    now_ms, day_ms = int(time.time() * 1000), 86_400_000
+    insert = "INSERT INTO monitor_change (channel, at_ms, is_up) VALUES (?, ?, ?)"
+    with sqlite3.connect("data/hubbub.db") as database:
+        # The time before the hub's first start counts as an outage.
+        database.execute("DELETE FROM outage")
+        database.execute("DELETE FROM monitor_change WHERE is_up IS NULL")
+        for (channel,) in database.execute("SELECT channel FROM monitor").fetchall():
+            database.execute(insert, (channel, now_ms - 31 * day_ms, True))
+        for channel, days, minutes in failures:
+            start_ms = now_ms - int(days * day_ms)
+            database.executemany(insert, [(channel, start_ms, False), (channel, start_ms + minutes * 60_000, True)])
+
+
 def show_monitors(command, tokens, page):
-    command("monitor", action="add", channel="web.hub", probe=f"https://{HOST}/v1/health", warn="ms < 2000")
+    for name in "hub", "shop", "wiki":
+        command("monitor", action="add", channel=f"web.{name}", probe=f"https://{HOST}/v1/health", public=name.title())
+    for name in "dns", "router", "switch", "wifi":
+        command("monitor", action="add", channel=f"net.{name}", probe="tcp://127.0.0.1:443")
+    url = command("monitor", action="add", channel="backups.offsite", every="1d", needs="backups.photos")["ping_url"]
+    urllib.request.urlopen(f"{url.replace(HUB, LOCAL_HUB)}/1").close()
+    command("silence", channel="web.wiki", reason="Upgrade", **{"for": "2h"})
     command("monitor", action="add", channel="zigbee2mqtt/+", expect="water_leak == false", warn="battery >= 15")
     for name, battery in (("bath", 84), ("cellar", 9), ("kitchen", 97)):
         command("publish", channel=f"zigbee2mqtt.{name}", data={"battery": battery, "water_leak": False})
@@ -314,6 +335,8 @@ def show_monitors(command, tokens, page):
     command("publish", channel=freezer, data=str(freezer_temperature(0)))
     command("monitor", tokens["bob"], action="add", channel=freezer, every="10m", expect="<= -15")
     command("publish", channel=freezer, data=str(freezer_temperature(0)))
+
+    add_history([("web.shop", 12.5, 9), ("web.shop", 4.5, 190), ("web.hub", 20.5, 3), ("backups.db", 17.5, 1440), (freezer, 0.1, 143)])
 
     go_to(page, "Monitors")
     expect(page.locator(".page:visible")).to_contain_text("should be")

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { COLUMNS, linesOf, uptimeOf, valueTicks } from "../../server/web/core/plot.js";
+import { COLUMNS, linesOf, valueTicks } from "../../server/web/core/plot.js";
 import {
   fieldsOf,
   latestValues,
@@ -100,7 +100,7 @@ test("chat and alerts are no readings, and a failed check has no response time",
     "": points([1, 20]),
     ms: points([4, Number.NaN]),
   });
-  assert.deepEqual(readings.checks, points([4, 0]));
+  assert.ok(readings.isProbe);
   assert.equal(latestValues(history).get(""), "20");
 });
 
@@ -147,12 +147,6 @@ test("dense line keeps its spikes and its newest point", () => {
   const [line, ...others] = linesOf(series, period(0, 10_000));
   assert.ok(!others.length && line.length <= 2 * COLUMNS + 3);
   assert.ok(line.includes(series[4321]) && line.at(-1) === series.at(-1));
-});
-
-test("uptime is weighted by time", () => {
-  const checks = points([0, 1], [3, 1], [6, 1], [9, 0], [9.2, 0], [9.4, 0], [10, 1]);
-  assert.equal(uptimeOf(checks, period(0, 10)), 0.9);
-  assert.ok(Number.isNaN(uptimeOf([], period(0, 10))));
 });
 
 test("ticks are round, and enclose the values", () => {

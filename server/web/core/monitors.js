@@ -50,6 +50,13 @@ export function tallyDevices({ devices = [], device_count = 0 }) {
 export const ownConditions = (monitor) => monitor?.conditions?.filter((it) => !it.pattern) ?? [];
 
 /**
+ * Returns the channels of the monitors that a monitor needs.
+ * @param {Monitor} [monitor]
+ */
+export const needsOf = (monitor) =>
+  monitor?.spec?.needs?.map((name) => name.replace(/^#/, "")) ?? [];
+
+/**
  * Whether a monitor has opened an alert.
  * @param {Monitor} monitor
  * @param {{ readonly channel: string, readonly key: string }} alert

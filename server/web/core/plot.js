@@ -55,25 +55,6 @@ export function linesOf(points, { start, end }) {
 }
 
 /**
- * Returns the share of a period in which a probe's target was up, from 0 to 1, or NaN without checks.
- * A check counts until the next one, because checks are more frequent after a failure. Gaps do not count.
- * @param {Point[]} checks Oldest first.
- * @param {Period} period
- */
-export function uptimeOf(checks, { start, end }) {
-  const maxPause = longestPause(checks);
-  let up = 0;
-  let total = 0;
-  for (const [index, { at, value }] of checks.entries()) {
-    const until = Math.min(checks[index + 1]?.at ?? end, at + maxPause, end);
-    const duration = Math.max(0, until - Math.max(at, start));
-    up += value * duration;
-    total += duration;
-  }
-  return up / total;
-}
-
-/**
  * Returns from two to seven round, evenly spaced numbers that enclose some values.
  * @param {number[]} values Not empty.
  */

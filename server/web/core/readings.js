@@ -160,8 +160,8 @@ export const mainField = (fields) =>
 export class Readings {
   /** @type {Map<string, Point[]>} By field, oldest first. */
   series = new Map();
-  /** @type {Point[]} The checks of a probe, oldest first: 1 if it succeeded, and else 0. */
-  checks = [];
+  /** Whether the readings are the checks of a probe. */
+  isProbe = false;
   /** The ID of the newest message. */
   newestId = "";
   /** The ID of the newest message about an alert. */
@@ -232,7 +232,7 @@ export class Readings {
       if (isReading(message)) this.#addReading(at, fieldsOf(message.data), message.headers.isCheck);
     }
     this.#times.sort((a, b) => a - b);
-    for (const points of [this.checks, ...this.series.values()]) points.sort((a, b) => a.at - b.at);
+    for (const points of this.series.values()) points.sort((a, b) => a.at - b.at);
 
     if (this.#times.length <= MAX_MESSAGES) return;
     this.#pagesLeft = 0;
@@ -247,7 +247,7 @@ export class Readings {
    */
   #addReading(at, fields, isCheck) {
     const hasFailed = isCheck && fields.get("ok") !== "true";
-    if (isCheck) this.checks.push({ at, value: hasFailed ? 0 : 1 });
+    if (isCheck) this.isProbe = true;
     for (const [field, text] of fields) {
       const value = toNumber(text);
       if (Number.isNaN(value)) continue;
@@ -262,7 +262,6 @@ export class Readings {
     /** @param {Point} point */
     const isKept = ({ at }) => at >= start;
     this.#times = this.#times.filter((at) => at >= start);
-    this.checks = this.checks.filter(isKept);
     for (const [field, points] of this.series) this.series.set(field, points.filter(isKept));
   }
 }

@@ -11,7 +11,7 @@
 import { FAULTS, fieldName } from "../core/conditions.js";
 import { fieldOfAlert, mayEdit } from "../core/monitors.js";
 import { channelKey, monitorUrl } from "../core/names.js";
-import { linesOf, timeTicks, uptimeOf, valueTicks } from "../core/plot.js";
+import { linesOf, timeTicks, valueTicks } from "../core/plot.js";
 import { mainField, Readings, toNumber } from "../core/readings.js";
 import {
   formatMoment,
@@ -200,7 +200,7 @@ export class Chart {
    * @param {Point | undefined} current
    */
   #renderControls(choice, current) {
-    const isProbe = this.#readings.checks.length > 0;
+    const { isProbe } = this.#readings;
     /** @type {Options} */
     const fields = [...this.#readings.series.keys()].map((it) => [it, fieldName(it, isProbe)]);
     /** @type {Options} */
@@ -351,8 +351,7 @@ export class Chart {
    * @param {Point[]} points
    */
   #renderLegend(field, period, points) {
-    const { checks, oldestAt, hasOlder, isFull } = this.#readings;
-    const uptime = uptimeOf(checks, period);
+    const { oldestAt, hasOlder, isFull } = this.#readings;
     const values = points.map(({ value }) => value);
     const [lowest, highest] = [Math.min(...values), Math.max(...values)].map(formatReading);
     const { length: alertCount } = this.#alertsIn(field, period);
@@ -372,8 +371,6 @@ export class Chart {
     return h(
       "ul",
       { class: "legend" },
-      // Rounding down keeps an outage from showing as 100 %.
-      uptime >= 0 && entry("", h("b", {}, `Uptime ${Math.floor(uptime * 10_000) / 100} %`)),
       values.length > 1 && entry("", `Lowest ${lowest}, highest ${highest}`),
       ...limitsOf(this.#monitor, field).map(({ label, isWarning }) =>
         entry(isWarning ? "limit warn" : "limit bad", label),

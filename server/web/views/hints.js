@@ -167,6 +167,11 @@ export const HINTS = {
     adminsOnly: "Only an admin can have the hub check an address.",
     failedCheck: "A failed check always opens an alert, and a certificate that expires soon warns.",
     warning: "A warning is an alert of normal priority.",
+    needs: "While one of these fails, such as a router, only that one pages.",
+    held: "It opens if this monitor still fails after that one has recovered.",
+    publicName:
+      "With a name, everybody sees its state and uptime on the status page, without a login.",
+    note: "Shown below the name, such as when you expect it to be back.",
     headers: "One per line. Values are never shown again, and a name alone keeps its value.",
     delay: (time) => `A fault opens its alert once it has lasted ${time}.`,
     forget: "A forgotten device returns with its next reading. An excluded one does not.",

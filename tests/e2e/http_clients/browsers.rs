@@ -184,6 +184,19 @@ fn web_client_and_links_answer_questions() {
 
 #[test]
 #[ignore = "system test"]
+fn web_client_shows_monitors_at_a_glance() {
+    wait::allow_long_operations();
+    let hub = Hub::start();
+    let mut chromium = browser_script(&web_script("monitors.py"));
+    let axe = program(AXE);
+    chromium
+        .args([url(&hub, ""), hub.token()])
+        .arg(axe.get_program());
+    assert_eq!(collect_lines(Program::start(chromium)).len(), 7);
+}
+
+#[test]
+#[ignore = "system test"]
 fn web_client_manages_alerts_monitors_routes_and_devices() {
     wait::allow_long_operations();
     let hub = Hub::start();

@@ -20,6 +20,7 @@ import { alertOf, hasAllOwnOpen, rememberAlert } from "../alerts.js";
 import { DISCONNECTED, hasCode, ProtocolError } from "../connection.js";
 import { adminTabOf, isDeliveryPage } from "../names.js";
 import { describeOutcome } from "../responses.js";
+import { spanOf } from "../uptime.js";
 import { AlertListController, fetchAlertPages } from "./alert-list.js";
 
 /** @typedef {Omit<PageEvent, "key" | "more">} Page */
@@ -548,17 +549,21 @@ export class DeliveryController {
     return this.addMonitor({ ...Object.fromEntries(options), channel });
   }
 
-  /** @param {string} match A channel, a pattern or an MQTT topic. */
-  async fetchMonitors(match) {
-    return (await this.#connection.request("monitors", { match })).monitors;
+  /**
+   * @param {string} match A channel, a pattern or an MQTT topic.
+   * @param {string} [span] The period of the uptimes.
+   */
+  async fetchMonitors(match, span) {
+    return (await this.#connection.request("monitors", { match, span })).monitors;
   }
 
   /**
    * Returns the monitor of a channel or pattern, with its latest runs or all of its devices.
    * @param {string} channel
+   * @param {string} [span] The period of the uptimes.
    */
-  async fetchMonitor(channel) {
-    return (await this.fetchMonitors(channel)).find((monitor) => monitor.channel === channel);
+  async fetchMonitor(channel, span) {
+    return (await this.fetchMonitors(channel, span)).find((monitor) => monitor.channel === channel);
   }
 
   /**
@@ -673,7 +678,8 @@ export class DeliveryController {
       requests.push(load(delivery.routes, "routes", request("routes")));
     }
     if (isDue || page === "monitors" || page === "setup") {
-      requests.push(load(delivery.monitors, "monitors", request("monitors")));
+      const reply = request("monitors", { span: spanOf(query) });
+      requests.push(load(delivery.monitors, "monitors", reply));
     }
     const needsRetry = isDue && delivery.problems.error;
     if (page === "oncall" || needsRetry || Date.now() >= this.#coverageDueAt) {

@@ -4,6 +4,7 @@
 /** @import { MonitorArgs } from "../../core/protocol.js" */
 
 import { channelForAddress, meaningsOf, schemeOf } from "../../core/addresses.js";
+import { needsOf } from "../../core/monitors.js";
 import { kindOf } from "../../core/names.js";
 import { localZone, parseSimpleCron, simpleCron } from "../../core/schedules.js";
 import { conditionDrafts, conditionText } from "./conditions.js";
@@ -65,6 +66,9 @@ export function draftOf(subject, saved) {
     priority: String(saved?.priority ?? 4),
     conditions: conditionDrafts(saved),
     exclude: saved?.exclude?.slice(),
+    needs: needsOf(saved),
+    publicName: saved?.spec?.public ?? "",
+    note: saved?.spec?.note ?? "",
     ...timingOf(subject, saved),
   };
 }
@@ -109,12 +113,17 @@ export function argumentsOf(draft) {
         (condition) => condition.level === level && (condition.saved || condition.limit.trim()),
       )
       .map(conditionText);
+  const publicName = draft.publicName.trim();
   const common = {
     channel: nameOf(draft),
     priority,
     for: `${delay}s`,
     expect: conditions("expect"),
     warn: conditions("warn"),
+    // Without its "#", a channel that has a slash would be taken for an MQTT topic.
+    needs: draft.needs.map((channel) => `#${channel}`),
+    public: publicName || undefined,
+    note: (publicName && draft.note.trim()) || undefined,
   };
   if (subject === "address") {
     const { hasHeaders, hasCertificate } = optionsOf(draft);

@@ -42,6 +42,7 @@ import { FieldError, freshness, Query, Task } from "../requests.js";
 import { conditionRow, mistakeIn } from "./conditions.js";
 import { PRIORITY_OPTIONS, WEEKDAYS } from "./descriptions.js";
 import { addressOf, argumentsOf, draftOf, nameOf, optionsOf, subjectOf } from "./monitor-draft.js";
+import { needsLine, statusPageLines } from "./monitor-options.js";
 import { renderCoverage, renderPreview } from "./monitor-preview.js";
 import { Picker } from "./pickers.js";
 
@@ -83,7 +84,10 @@ export class MonitorForm {
   #isNested;
   /** @type {{ key: string, reply: MonitorReply } | undefined} The last check of an address. */
   #check;
+  /** @type {string | undefined} A saved address needs no check while this is unchanged. */
+  #savedCheckKey;
   #picker;
+  #needsPicker;
   #task = new Task();
   /** @type {Query<OncallReply | null>} */
   #coverage;
@@ -103,6 +107,7 @@ export class MonitorForm {
     this.#actions = actions;
     this.#saved = saved;
     this.#picker = new Picker(redraw);
+    this.#needsPicker = new Picker(redraw);
     this.#coverage = new Query(redraw);
     this.#readings = new Query(redraw);
     this.#verdict = new Query(redraw);
@@ -115,6 +120,7 @@ export class MonitorForm {
     this.#suggestion = start;
     this.#isNested = saved && !start;
     this.#opened = saved && argumentsOf(this.#draft);
+    this.#savedCheckKey = saved && this.#checkKey;
   }
 
   get #channel() {
@@ -138,7 +144,8 @@ export class MonitorForm {
   render(close) {
     const { subject } = this.#draft;
     const isAllowed = subject !== "address" || this.#state.isAdmin;
-    const needsCheck = subject === "address" && this.#check?.key !== this.#checkKey;
+    const isChecked = [this.#check?.key, this.#savedCheckKey].includes(this.#checkKey);
+    const needsCheck = subject === "address" && !isChecked;
     const submit = () =>
       this.#task.run(() => (needsCheck ? this.#runCheck() : this.#save().then(close)));
     const saveLabel = this.#saved ? "Save" : "Add monitor";
@@ -190,6 +197,9 @@ export class MonitorForm {
       subject,
       channel: this.#saved?.channel ?? "",
       priority: left.priority,
+      needs: left.needs,
+      publicName: left.publicName,
+      note: left.note,
       conditions: [],
     };
     if (!this.#saved && isWebAddress(left.channel)) this.#draft.address ||= left.channel;
@@ -223,6 +233,8 @@ export class MonitorForm {
         ),
         hint(renderCoverage(this.#state, this.#coverage)),
       ),
+      needsLine(draft, this.#needsPicker, this.#state.delivery.monitors.items),
+      this.#state.isAdmin && h("div", { class: "form" }, ...statusPageLines(draft)),
       subject === "address" && this.#renderAdvanced(),
       subject !== "job" &&
         h("div", { class: "form", "aria-live": "polite" }, this.#renderVerdict()),
