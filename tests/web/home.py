@@ -140,6 +140,30 @@ def silent_sensor_pages_until_acknowledged(page):
     acknowledge(push)
     page.goto(f"{HUB}/home.freezer")
     expect(page.locator(".log")).to_contain_text(re.compile("Acknowledged by ann", re.I))
+    visitor_sees_only_the_status_page(page)
+
+
+def visitor_sees_only_the_status_page(page):
+    assert status_of("/v1/status") == 404
+    command("monitor", action="add", channel="home.freezer", every="1s", grace="1s", kind="activity", public="Cold store")
+    visitor = page.context.browser.new_page()
+    requested = set()
+    visitor.on("request", lambda request: requested.add(request.url))
+    deadline = time.monotonic() + 30
+    while status_of("/v1/status") != 200:
+        assert time.monotonic() < deadline, "the status page has not appeared"
+        time.sleep(0.05)
+
+    visitor.goto(f"{HUB}/v1/status", wait_until="networkidle")
+    expect(visitor.get_by_role("listitem")).to_contain_text(re.compile("Cold store.*Down", re.S))
+    assert "freezer" not in visitor.content()
+    # Any other request would end at the proxy's login.
+    assert requested == {f"{HUB}/v1/status"}
+    assert status_of("/v1/monitors") == status_of("/") != 200
+
+    # A browser that has logged in at the proxy also sends those credentials.
+    page.goto(f"{HUB}/v1/status")
+    expect(page.get_by_role("listitem")).to_contain_text("Cold store")
 
 
 start_proxies()
