@@ -211,6 +211,11 @@ def alerting():
     for id in ("heartbeat_ping_get", "heartbeat_signal", "heartbeat_signal_get"):
         assert call(id, path={"token": key, "signal": "start"}) == "OK"
     assert query("monitors", match="ops")["monitors"][0]["runs"]
+    call("status", status=404)
+    command("monitor", action="add", channel="ops", cron="0 3 * * *", tz="UTC", public="Backup", note="Runs at night")
+    wait_until(lambda: ADMIN.get("/v1/status").is_success)
+    with httpx.Client(base_url=ADMIN.base_url, trust_env=False) as visitor:
+        assert [monitor["name"] for monitor in call("status", visitor)["monitors"]] == ["Backup"]
     command("monitor", action="delete", channel="ops")
     check = command("monitor", action="add", channel="ops", probe="tcp://127.0.0.1:1", warn=["ms < 100"], dry_run=True)
     assert check["monitor"]["state"] == "pending" and "refused" in check["reading"]["data"]
