@@ -228,7 +228,7 @@ impl Review<'_> {
             }
         }
         let poll_ms = (self.now.ms_since(since) / 2).clamp(MIN_POLL_MS, MAX_POLL_MS);
-        hold.review_at = self.now.add_ms(poll_ms);
+        hold.review_at = self.now.add_ms(poll_ms).min(since + MAX_WAIT);
         Ok(is_waiting)
     }
 
