@@ -2,22 +2,20 @@
 
 use super::figures::Occurrence;
 use super::model::{HOUR_S, HOURS, Method, MethodKey, POLICIES, ROTATION_START, Recipient, SHOP};
+use super::uptime::State;
 use super::waking::Escalation;
-use super::{ADMIN, Alert, SERVERS, Week, now_s, path, pick, seconds, start_hub};
+use super::{ADMIN, Alert, SERVERS, Week, now_s, one_in, path, pick, seconds, start_hub};
 use hubbub_broker::Rfc3339;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND};
 use hubbub_tests::environment::receiver::Response;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const CHANNELS: [&str; 2] = ["ops.db", "ops.web"];
 const PEOPLE: [&str; 3] = ["ann", "bob", "cat"];
 /// The delays of a person's contact methods, in seconds.
 const METHOD_DELAYS_S: [i64; 2] = [0, 300];
-
-fn one_in(count: u8) -> bool {
-    fastrand::u8(..count) == 0
-}
 
 fn hours_option(has_hours: bool) -> String {
     if has_hours {
@@ -357,15 +355,11 @@ impl Week<'_> {
     fn inject_fault(&mut self) {
         let world = self.world;
         let duration = pick(&[SECOND, 12 * SECOND]);
-        let fault = fastrand::u8(..6);
+        // The model of the monitors needs a steady clock.
+        let fault = fastrand::u8(..if self.monitors.is_empty() { 6 } else { 5 });
         log::info!("fault {fault} for {duration:?}");
         match fault {
-            0 => {
-                let servers = std::mem::take(&mut self.hubs).len();
-                world.advance(pick(&[SECOND, MINUTE, 3 * HOUR]));
-                self.hubs
-                    .extend(SERVERS[..servers].iter().map(|name| start_hub(world, name)));
-            }
+            0 => self.crash(pick(&[SECOND, MINUTE, 3 * HOUR])),
             1 => {
                 self.hubs.pop().unwrap().stop();
                 self.hubs.push(start_hub(world, SERVERS[self.hubs.len()]));
@@ -417,6 +411,21 @@ impl Week<'_> {
                 world.advance(6 * SECOND);
             }
         }
+        self.end_fault();
+    }
+
+    /// Kills all servers, and starts them again after `duration`.
+    pub(super) fn crash(&mut self, duration: Duration) {
+        log::info!("all servers are down for {duration:?}");
+        let servers = std::mem::take(&mut self.hubs).len();
+        self.world.advance(duration);
+        let names = SERVERS[..servers].iter();
+        self.hubs = names.map(|name| start_hub(self.world, name)).collect();
+        self.record_hub_fault(State::Unknown);
+    }
+
+    pub(super) fn end_fault(&mut self) {
+        self.record_hub_fault(State::Doubtful);
         for alert in self.alerts.values_mut() {
             alert.round_at = clock::now();
         }

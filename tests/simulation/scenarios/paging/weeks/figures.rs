@@ -1,6 +1,7 @@
 //! The model's own counts for the report, from the commands and from what has arrived.
 
 use super::model::{DAY_S, HOUR_S, SHOP};
+use super::monitors::PREFIX;
 use super::teams::SHOP_PEOPLE;
 use super::{Week, now_s, seconds};
 use crate::fixture::text;
@@ -65,6 +66,7 @@ impl Week<'_> {
         let report = self.run(&format!("report from={from} tz=UTC"));
         let mut policies = report["policies"].as_array().unwrap().clone();
         policies.retain(|it| it["policy"] != "hub");
+        policies.retain(|policy| !text(&policy["policy"]).starts_with(PREFIX));
 
         let mut alerts = BTreeMap::new();
         for policy in self.figures.occurrences.iter().flat_map(|it| &it.policies) {

@@ -3,13 +3,17 @@
 //!
 //! A [`Model`] predicts who must be paged, and nobody else may be. At every calm moment, each
 //! unresolved alert must be acknowledged, be paging, be held, or have been reported to the admin
-//! with its own priority. The second invariant is in [`waking`], and the third in [`teams`]. At the
-//! end, the hub's report must have the model's [`figures`].
+//! with its own priority. The second invariant is in [`waking`], and the third in [`teams`]. One
+//! incident has [`monitors`], with the invariants in [`holds`] and [`uptime`]. At the end, the hub's
+//! report must have the model's [`figures`].
 
 mod actions;
 mod figures;
+mod holds;
 mod model;
+mod monitors;
 mod teams;
+mod uptime;
 mod waking;
 
 use crate::fixture::text;
@@ -17,10 +21,11 @@ use figures::{Figures, Page};
 use hubbub_broker::Rfc3339;
 use hubbub_shared::names::HUB_ALERTS;
 use hubbub_shared::{Timestamp, clock};
-use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, Receiver, SECOND, World, seeds};
+use hubbub_simulation::{DAY, HOUR, Hub, MINUTE, Receiver, SECOND, World, seeds, simulate};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Backend, Client};
 use model::{DAY_S, HOUR_S, MethodKey, Model, NEW_YEAR_S, Plan, SUMMER_S};
+use monitors::{KEEPER, Monitor};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -37,6 +42,7 @@ const REPEAT: Duration = Duration::from_secs(3_600 + REACTION.as_secs());
 #[test]
 #[ignore = "slow system test"]
 fn no_alert_is_missed_and_nobody_is_woken_needlessly() {
+    let mut counts = BTreeMap::<String, u64>::new();
     for seed in seeds(2) {
         World::run(Backend::Sqlite, seed, |world| {
             // In two of three weeks, the clocks change on the fourth night.
@@ -58,10 +64,27 @@ fn no_alert_is_missed_and_nobody_is_woken_needlessly() {
                 week.pass(seconds(start_s - now_s()).max(2 * HOUR));
                 week.incident();
             }
+            week.pass(2 * HOUR);
+            week.monitored_incident();
+            week.end_incident();
             week.pass(seconds(night_s + 3 * DAY_S - now_s()).clamp(2 * HOUR, 7 * DAY));
             week.check_report();
+            for (name, count) in week.counts {
+                *counts.entry(name).or_default() += count;
+            }
         });
     }
+    println!("{counts:#?}");
+    assert!(counts["holds"] > 0, "no alert was held");
+}
+
+simulate!(monitors_page_for_every_cause_and_report_true_uptimes);
+
+/// The part of a week that has monitors, which is quick enough to run by default.
+fn monitors_page_for_every_cause_and_report_true_uptimes(world: &World) {
+    let mut week = Week::start(world, pick(&[1, SERVERS.len()]));
+    week.monitored_incident();
+    println!("{:#?}", week.counts);
 }
 
 /// What the address of a contact method has received. It outlives the method.
@@ -72,7 +95,7 @@ struct Address {
     failed_at: Option<Instant>,
     /// The alerts whose last accepted notification was a page.
     paged_about: BTreeSet<String>,
-    /// The alerts about which a page was attempted.
+    /// The alerts about which a page was attempted, or that a page has counted.
     attempted: BTreeSet<String>,
     /// Until when each alert was allowed to page it.
     allowed_until: BTreeMap<String, Instant>,
@@ -133,6 +156,15 @@ struct Week<'a> {
     /// The tokens of the accounts that act for themselves.
     tokens: BTreeMap<&'static str, String>,
     figures: Figures,
+    /// Empty except during [`Week::monitored_incident`].
+    monitors: Vec<Monitor>,
+    holds_checked_at: Instant,
+    /// The ids of the monitors' alerts that have paged.
+    keeper_alerts: BTreeSet<u64>,
+    /// When a page has last counted further alerts of monitors.
+    keeper_bundle_at: Timestamp,
+    /// How often or how long each case of the monitors' invariants has occurred.
+    counts: BTreeMap<String, u64>,
 }
 
 fn start_hub(world: &World, name: &str) -> Hub {
@@ -142,6 +174,10 @@ fn start_hub(world: &World, name: &str) -> Hub {
 
 fn pick<T: Copy>(choices: &[T]) -> T {
     choices[fastrand::usize(..choices.len())]
+}
+
+fn one_in(count: u8) -> bool {
+    fastrand::u8(..count) == 0
 }
 
 fn now_s() -> i64 {
@@ -176,6 +212,11 @@ impl<'a> Week<'a> {
             bundled: BTreeSet::new(),
             tokens: BTreeMap::new(),
             figures: Figures::default(),
+            monitors: Vec::new(),
+            holds_checked_at: clock::now(),
+            keeper_alerts: BTreeSet::new(),
+            keeper_bundle_at: Timestamp::EPOCH,
+            counts: BTreeMap::new(),
         };
         week.configure();
         week.pass(REACTION);
@@ -192,7 +233,7 @@ impl<'a> Week<'a> {
         self.client().call(command).json().clone()
     }
 
-    /// Runs a burst of actions. It ends with all alerts acknowledged, so that quiet days are cheap.
+    /// Runs a burst of actions.
     fn incident(&mut self) {
         self.report_any();
         for _ in 0..fastrand::usize(4..14) {
@@ -205,6 +246,11 @@ impl<'a> Week<'a> {
             ]));
             self.act();
         }
+        self.end_incident();
+    }
+
+    /// Repairs the targets and acknowledges all alerts, so that quiet days are cheap.
+    fn end_incident(&mut self) {
         self.settle(3 * MINUTE);
 
         // Failing targets are retried every minute, which is expensive to simulate.
@@ -268,8 +314,12 @@ impl<'a> Week<'a> {
                 seconds(change_s - now_s())
             };
 
-            self.world
-                .fast_forward_roughly(step.min(left).min(until_change));
+            let step = step.min(left).min(until_change);
+            if self.monitors.is_empty() {
+                self.world.fast_forward_roughly(step);
+            } else {
+                self.pass_with_monitors(step);
+            }
             if !is_idle && now_s() >= change_s {
                 self.changed_at = clock::now();
             }
@@ -370,12 +420,12 @@ impl<'a> Week<'a> {
     /// Finds out which alerts the bundles have counted. The hub records that after each response.
     fn collect_bundled_pages(&mut self) {
         let now = clock::now();
-        let select = "SELECT alert_delivery.id || ' ' || destination || ' ' || alert.id || ' ' ||
+        let select = format!("SELECT alert_delivery.id || ' ' || destination || ' ' || alert.id || ' ' ||
                 alert_delivery.round || ' ' || channel || ' ' || CASE WHEN alert.round = alert_delivery.round AND resolved_ms IS NULL
                     THEN key ELSE 'obsolete' END
             FROM alert JOIN alert_delivery ON alert = alert.id
-            WHERE state = 'bundled' AND person <> 'fay'";
-        for row in self.world.sql(select) {
+            WHERE state = 'bundled' AND person NOT IN ('fay', '{KEEPER}')");
+        for row in self.world.sql(&select) {
             let columns = Vec::from_iter(row.split(' '));
             let [id, destination, alert, round, channel, key] = columns[..] else {
                 panic!("{row}");
@@ -384,8 +434,9 @@ impl<'a> Week<'a> {
                 continue;
             }
             let method = self.method_keys[&destination.parse().unwrap()];
-            let counted = &mut self.addresses.get_mut(&method).unwrap().counted;
-            *counted = counted.checked_sub(1).expect("no page has counted it");
+            let address = self.addresses.get_mut(&method).unwrap();
+            address.counted = (address.counted.checked_sub(1)).expect("no page has counted it");
+            address.attempted.insert(key.to_owned());
             if channel != HUB_ALERTS {
                 let page = Page {
                     person: method.0,
