@@ -14,6 +14,11 @@ simulate!(
     cause_pages_at_the_highest_priority_that_it_holds,
     cause_that_tells_nobody_holds_nothing,
     hub_without_a_policy_opens_one_alert,
+    flaky_cause_cannot_hide_a_dead_dependent,
+    link_that_returns_during_a_check_pages_nobody,
+    maintenance_that_overruns_pages_the_cause,
+    cause_with_an_older_fault_holds_when_it_dies,
+    rare_job_waits_a_day_at_most,
     warning_is_no_cause,
     chain_pages_its_root,
     bridge_holds_silence_but_no_bad_reading,
@@ -194,6 +199,75 @@ fn hub_without_a_policy_opens_one_alert(world: &World) {
     assert_eq!(f.unresolved(), ["b probe", "router probe"]);
 }
 
+fn flaky_cause_cannot_hide_a_dead_dependent(world: &World) {
+    let (mut f, _hook) = network(world, "every=10s for=0s", "");
+    respond(&["router", "a"], Response::Refuse);
+    for _ in 0..8 {
+        Receiver.respond("router", Response::Refuse);
+        world.advance(10 * SECOND);
+        Receiver.respond("router", Response::OK);
+        world.advance(40 * SECOND);
+    }
+    assert_eq!(f.unresolved(), ["a probe", "router probe"]);
+}
+
+fn link_that_returns_during_a_check_pages_nobody(world: &World) {
+    let (f, hook) = network(world, "every=10s for=1h", "every=1h for=0s");
+    world.advance(HOUR - 45 * SECOND);
+    Receiver.respond("router", Response::Refuse);
+    Receiver.respond_once("a", Response::Hold, "");
+    Receiver.take("a");
+    Receiver.next("a");
+    Receiver.respond("router", Response::OK);
+    world.advance(5 * MINUTE);
+    assert_eq!(events(&f, &hook), NOTHING);
+}
+
+fn maintenance_that_overruns_pages_the_cause(world: &World) {
+    let (mut f, hook) = network(world, "for=5m", "");
+    f.run("silence > 10m");
+    respond(&["router", "a", "b"], Response::Refuse);
+    world.advance(15 * MINUTE);
+    assert_eq!(events(&f, &hook), ["alert.opened router"]);
+}
+
+fn cause_with_an_older_fault_holds_when_it_dies(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.pager(">", "hook", "");
+    f.run(r#"monitor add host every=1m expect="disk < 90""#);
+    probe(&mut f, "a", "needs=host");
+    for _ in 0..3 {
+        f.reading(world, "host", r#"{"disk":95}"#);
+        world.advance(50 * SECOND);
+    }
+    Receiver.respond("a", Response::Refuse);
+    world.advance(10 * MINUTE);
+    assert_eq!(f.unresolved().len(), 2);
+    assert_eq!(f.monitor("a")["held_by"], "host");
+}
+
+fn rare_job_waits_a_day_at_most(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.pager(">", "hook", "repeat=1d");
+    f.run(r#"monitor add nas expect="== online""#);
+    f.run("monitor add report every=7d needs=nas");
+
+    // The outage is noticed a minute after the run was due.
+    world.fast_forward(7 * 24 * HOUR + MINUTE);
+    f.reading(world, "nas", "offline");
+    world.fast_forward(2 * HOUR);
+    Receiver.take(&hook.path);
+    f.reading(world, "nas", "online");
+    let title = f.next(&hook).json()["headers"]["title"].clone();
+    assert!(text(&title).ends_with("but 1 monitor that needs it has yet to recover"));
+
+    world.fast_forward(25 * HOUR);
+    assert_eq!(f.unresolved(), NOTHING);
+    world.fast_forward(2 * HOUR);
+    assert_eq!(f.unresolved(), ["report heartbeat"]);
+    assert_eq!(f.monitor("report")["runs"].as_array().unwrap().len(), 1);
+}
+
 fn warning_is_no_cause(world: &World) {
     Receiver.set_body("router", "good");
     let (f, hook) = network(world, r#"warn="body contains good""#, "");
@@ -238,11 +312,15 @@ fn bridge_holds_silence_but_no_bad_reading(world: &World) {
     f.reading(world, "z/bridge", r#"{"state":"offline"}"#);
     world.advance(20 * MINUTE);
     assert_eq!(f.unresolved(), ["z.bridge state-should-be-online"]);
+    // A new schedule is no sign of life.
+    f.run("monitor add z/+ every=6m");
+    world.advance(SECOND);
+    assert_eq!(f.monitor_state("z.attic"), "down");
     f.reading(world, "z/bath", r#"{"leak":true}"#);
     assert_eq!(f.unresolved()[0], "z.bath leak-should-be-false");
 
     f.reading(world, "z/bridge", r#"{"state":"online"}"#);
-    for _ in 0..3 {
+    for _ in 0..4 {
         world.advance(4 * MINUTE);
         report(&f, &["z/cellar", "z/bath"]);
     }

@@ -88,8 +88,8 @@ fn cover(cause: &Monitor, alert: &AlertInfo, dependent: &Monitor) -> Option<Cove
     match alert.paging {
         _ if dependent.is_silenced() => Some(Cover::Muted),
         _ if alert.priority < dependent.priority => None,
-        _ if alert.state == AlertState::Acked => Some(Cover::Acknowledged),
         _ if cause.is_silenced() => None,
+        _ if alert.state == AlertState::Acked => Some(Cover::Acknowledged),
         Some(PagingStatus::Active) => Some(Cover::Paging),
         _ => (!dependent.is_staffed).then_some(Cover::Reported),
     }

@@ -3,14 +3,14 @@
 //! A held alert is not opened, so that it notifies nobody in any way. The decision is made anew
 //! whenever the dependent's timer fires. It holds the alert, in this order:
 //!
-//! 1. while a cause that explains the fault has an alert that stands in for it;
+//! 1. while a cause fails that explains the fault, and has an alert that stands in for it;
 //! 2. after that, until the dependent has had time to report;
 //! 3. for at most [`MAX_WAIT`], until it is known whether its causes are well.
 
 use super::hold::{Fault, FaultKind};
 use super::monitor::{Hold, Monitor};
 use super::patterns::PatternMonitors;
-use super::{db, history, needs, state, texts};
+use super::{db, history, needs, state};
 use crate::context::SqlResult;
 use crate::paging::alerts;
 use crate::paging::alerts::db::Alert;
@@ -20,10 +20,10 @@ use crate::paging::oncall::coverage::Coverage;
 use hubbub_auth::AccessControl;
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::HEARTBEAT_KEY;
-use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::delivery::PagingStatus;
 use hubbub_store::HubLock;
 use hubbub_store::hints::Hint;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,13 +52,51 @@ struct Cause {
     monitor: Monitor,
     /// Its most urgent unresolved alert, or else the one that was resolved last. It is no warning.
     alert: Option<Alert>,
-    /// When its latest fault began, if the dependent has not reported well since.
-    failed_at: Option<Timestamp>,
+    /// Its outages that began after the dependent had last reported well. See [`history::outages`].
+    outages: Vec<Range<Timestamp>>,
 }
 
 impl Cause {
     fn channel(&self) -> &str {
         &self.monitor.definition.channel
+    }
+
+    /// Returns `true` if it fails now, and that may explain the dependent's fault.
+    fn is_failing(&self) -> bool {
+        (self.outages.last()).is_some_and(|outage| outage.end == Timestamp::MAX)
+    }
+
+    /// Returns its unresolved alert, if it [is failing](Cause::is_failing).
+    fn open_alert(&self) -> Option<&Alert> {
+        let alert = self.alert.as_ref();
+        alert.filter(|alert| alert.is_unresolved() && self.is_failing())
+    }
+
+    /// Returns until when a `dependent` may report, now that this cause is well again. Returns `None` if
+    /// its outages do not explain the `fault`.
+    fn deadline_for(&self, dependent: &Monitor, fault: &Fault, hold: &Hold) -> Option<Timestamp> {
+        // A job or a device may get hours, so somebody must have been told of the cause.
+        let resolved_at = self.alert.as_ref().map(|alert| alert.resolved_at);
+        let has_alerted = resolved_at.is_some_and(|at| at.is_none_or(|at| at > fault.well_at));
+        let noticed_by = match fault.kind {
+            FaultKind::Probed(_) => Timestamp::MAX,
+            _ if !has_alerted => return None,
+            FaultKind::Missed(at) | FaultKind::Failed(at) if hold.cause.is_none() => {
+                at.add_ms(self.monitor.detection_ms())
+            }
+            _ => Timestamp::MAX,
+        };
+        dependent.deadline_after_outages(fault, &self.outages, noticed_by)
+    }
+
+    /// Returns until when this cause may report, if it is a probe that was held by one of `others`,
+    /// and that has recovered.
+    fn own_deadline(&self, others: &[Cause]) -> Option<Timestamp> {
+        let state = &self.monitor.state;
+        let holder = others
+            .iter()
+            .find(|other| Some(other.channel()) == state.held_by())?;
+        (self.monitor.definition.is_probe() && !holder.is_failing()).then(|| state.held_until())
     }
 
     /// Returns `true` if it has reported since `at`, or a check of it has begun.
@@ -91,6 +129,12 @@ impl Review<'_> {
             || self.is_recovering(monitor, &fault, &causes, &mut hold)
             || self.awaits_evidence(monitor, &fault, causes, &mut hold)?
         {
+            if let FaultKind::Missed(due_at) = fault.kind
+                && hold.cause.is_some()
+                && due_at <= self.now
+            {
+                state::miss(&mut monitor.state, due_at);
+            }
             monitor.state.verdicts.hold = Some(hold);
         }
         Ok(())
@@ -104,11 +148,23 @@ impl Review<'_> {
         for key in errors.map(|rule| rule.key()).chain(schedule_key) {
             alerts.extend(alerts::db::latest(self.sql, channel, key)?);
         }
+
+        let mut outages = history::outages(self.sql, channel, fault.well_at)?;
+        // A cause that is down already stores no change for a further fault.
+        let unresolved = alerts.iter().filter(|alert| alert.is_unresolved());
+        let down_since = unresolved.map(|alert| alert.opened_at).min();
+        if outages.is_empty()
+            && let Some(down_since) = down_since
+            && let Some(latest) = alerts.iter().max_by_key(|alert| alert.opened_at)
+            && latest.opened_at > down_since.max(fault.well_at)
+        {
+            outages.push(latest.opened_at..latest.resolved_at.unwrap_or(Timestamp::MAX));
+        }
+
         let rank = |alert: &Alert| (alert.resolved_at.unwrap_or(Timestamp::MAX), alert.priority);
-        let failed_at = history::failed_at(self.sql, channel)?;
         Ok(Cause {
             alert: alerts.into_iter().max_by_key(rank),
-            failed_at: failed_at.filter(|at| *at > fault.well_at),
+            outages,
             monitor,
         })
     }
@@ -123,9 +179,7 @@ impl Review<'_> {
     ) -> bool {
         let channel = &monitor.definition.channel;
         let covers = |cause: &&Cause| {
-            let alert = cause.alert.as_ref().filter(|alert| alert.is_unresolved());
-            cause.failed_at.is_some()
-                && alert.is_some_and(|alert| self.stands_in(alert, channel, fault.priority))
+            (cause.open_alert()).is_some_and(|alert| self.stands_in(alert, channel, fault.priority))
         };
         let Some(cause) = causes.iter().find(covers) else {
             return false;
@@ -134,9 +188,6 @@ impl Review<'_> {
         // A probe with a long interval would hold its dependents long after it has recovered.
         if !cause.has_reported_since(self.now - REVIEW_INTERVAL) {
             self.request_check(&cause.monitor);
-        }
-        if let Some(recovered_at) = hold.recovered_at.take() {
-            hold.spent_ms += self.now.ms_since(recovered_at).max(0);
         }
         hold.cause = Some(cause.channel().to_owned());
         hold.waiting_since = None;
@@ -150,16 +201,16 @@ impl Review<'_> {
         if self.is_silenced(channel) {
             return true;
         }
-        if alert.priority < priority {
+        if alert.priority < priority || self.is_silenced(&alert.channel) {
             return false;
         }
         match alert.paging {
             // It is acknowledged.
             None => true,
-            Some(_) if self.is_silenced(&alert.channel) => false,
             Some((PagingStatus::Active, _)) => true,
             // Its timer is about to page.
-            Some((PagingStatus::QuietHours | PagingStatus::Silenced, at)) if at <= self.now => true,
+            Some((PagingStatus::Silenced, _)) => true,
+            Some((PagingStatus::QuietHours, until)) if until <= self.now => true,
             Some(_) => {
                 let coverage = Coverage::new(self.table, self.access);
                 let followers = |channel| self.table.subscribers(channel, self.access, self.now);
@@ -180,14 +231,14 @@ impl Review<'_> {
         hold: &mut Hold,
     ) -> bool {
         let deadlines = causes.iter().filter_map(|cause| {
-            let alert = cause.alert.as_ref()?;
-            let outage = cause.failed_at?.min(alert.opened_at)..alert.resolved_at?;
-            // Resolving an alert by hand is no recovery.
-            let has_recovered = history::is_up(&cause.monitor, self.now) != Some(false);
-            let deadline = monitor.deadline_after_outage(fault, hold, &outage)?;
-            (has_recovered && fault.well_at < outage.end).then_some((deadline, outage.end, cause))
+            let deadline = if cause.is_failing() {
+                cause.own_deadline(causes)
+            } else {
+                cause.deadline_for(monitor, fault, hold)
+            };
+            Some((deadline?, cause))
         });
-        let Some((deadline, recovered_at, cause)) = deadlines.max_by_key(|(at, ..)| *at) else {
+        let Some((deadline, cause)) = deadlines.max_by_key(|(deadline, _)| *deadline) else {
             return false;
         };
 
@@ -204,7 +255,6 @@ impl Review<'_> {
             return false;
         }
         hold.cause = Some(cause.channel().to_owned());
-        hold.recovered_at = Some(recovered_at);
         hold.waiting_since = None;
         true
     }
@@ -218,12 +268,14 @@ impl Review<'_> {
         hold: &mut Hold,
     ) -> SqlResult<bool> {
         let since = *hold.waiting_since.get_or_insert(self.now);
-        if self.now >= since + MAX_WAIT || self.is_silenced(&monitor.definition.channel) {
+        if self.now >= since + MAX_WAIT {
             return Ok(false);
         }
+        // If maintenance overruns its silence, the cause alone should page then.
+        let is_silenced = self.is_silenced(&monitor.definition.channel);
         let mut is_waiting = false;
         for cause in causes {
-            if !self.is_silenced(cause.channel()) {
+            if is_silenced || !self.is_silenced(cause.channel()) {
                 is_waiting |= self.hasten(cause, fault, since)?;
             }
         }
@@ -236,8 +288,7 @@ impl Review<'_> {
     /// waited `since` then. Returns `false` if no such alert is to be expected.
     fn hasten(&mut self, mut cause: Cause, fault: &Fault, since: Timestamp) -> SqlResult<bool> {
         let is_probe = cause.monitor.definition.is_probe();
-        let alert = cause.alert.as_ref().filter(|alert| alert.is_unresolved());
-        if let Some(alert) = alert.filter(|_| cause.failed_at.is_some()) {
+        if let Some(alert) = cause.open_alert() {
             let is_too_low = alert.priority < fault.priority;
             if is_too_low {
                 (self.messages).push(alerts::timers::raising(alert, fault.priority));
@@ -249,7 +300,7 @@ impl Review<'_> {
             return Ok(true);
         }
 
-        if cause.failed_at.is_some() && cause.monitor.breaks_expectation() {
+        if cause.is_failing() && cause.monitor.breaks_expectation() {
             // The dependent's fault has outlasted its own tolerance, which confirms this one.
             let Monitor {
                 definition,
@@ -277,37 +328,7 @@ impl Review<'_> {
             && deadline.is_some_and(|at| at < since + MAX_WAIT))
     }
 
-    /// Returns a sentence about the dependents of a channel's monitor, and the highest priority of those
-    /// that its alert is about to hold. Returns `None` if it has none.
-    pub(super) fn impact(&mut self, channel: &str) -> SqlResult<Option<(String, u8)>> {
-        let dependents = needs::dependents(self.sql, &[channel.to_owned()])?;
-        if dependents.is_empty() {
-            return Ok(None);
-        }
-        let mut channels = Vec::new();
-        for name in &dependents {
-            match Pattern::parse(name)? {
-                pattern if pattern.has_wildcards() => {
-                    channels.extend(db::matching(self.sql, &pattern)?);
-                }
-                _ => channels.push(name.clone()),
-            }
-        }
-        channels.retain(|name| name != channel && !self.is_silenced(name));
-
-        let mut priority = 0;
-        for row in db::load(self.sql, &channels)? {
-            let dependent = self.patterns.complete(row, self.now);
-            if !dependent.needs.is_empty() {
-                priority = priority.max(dependent.endangered_priority(self.now).unwrap_or(0));
-            }
-        }
-        let names = dependents.iter().map(String::as_str);
-        let named = names.filter(|name| !self.access.is_private(name));
-        Ok(Some((texts::impact(named, dependents.len()), priority)))
-    }
-
-    fn is_silenced(&self, channel: &str) -> bool {
+    pub(super) fn is_silenced(&self, channel: &str) -> bool {
         self.table.silence(channel, self.now).is_some()
     }
 

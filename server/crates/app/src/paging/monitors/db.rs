@@ -124,6 +124,14 @@ pub fn matching(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<String>, Err
     Ok(channels)
 }
 
+/// Like [`matching`], but returns a single channel without looking for its row.
+pub(crate) fn covered_by(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<String>, Error> {
+    if pattern.has_wildcards() {
+        return matching(sql, pattern);
+    }
+    Ok(vec![pattern.to_string()])
+}
+
 /// Returns the rows of the channels that match a pattern and have an unresolved alert.
 pub(crate) fn alerting(sql: &mut dyn Sql, pattern: &Pattern) -> Result<Vec<MonitorRow>, Error> {
     let mut rows: Vec<MonitorRow> =
@@ -321,11 +329,7 @@ pub fn set_timer(
 /// Makes the timers of the channels that match a pattern due, so that a change of its monitor takes
 /// effect on them.
 pub fn expedite_timers(sql: &mut dyn HubLock, pattern: &Pattern) -> Result<(), Error> {
-    let channels = if pattern.has_wildcards() {
-        matching(sql, pattern)?
-    } else {
-        vec![pattern.to_string()]
-    };
+    let channels = covered_by(sql, pattern)?;
     let update = "UPDATE job SET due_ms = now_ms()
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
             AND due_ms > now_ms() AND NOT is_leased";

@@ -9,6 +9,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::limits::{MAX_STATE_CHANGES, MAX_UPTIME_SPAN};
 use hubbub_store::{Error, HubLock, Sql, SqlExt};
 use std::collections::HashMap;
+use std::ops::Range;
 
 /// A time, and whether a monitor was up from then on. That is `None` if it is unknown.
 pub(super) type StateChange = (Timestamp, Option<bool>);
@@ -86,11 +87,20 @@ pub(super) fn load(
     Ok(changes)
 }
 
-/// Returns when the latest fault of a channel's monitor began.
-pub(super) fn failed_at(sql: &mut dyn Sql, channel: &str) -> Result<Option<Timestamp>, Error> {
-    let select = "SELECT at_ms FROM monitor_change WHERE channel = $1 AND NOT is_up
-        ORDER BY at_ms DESC LIMIT 1";
-    sql.query_opt(select, &[&channel])
+/// Returns the periods in which a channel's monitor was down that began after `since`, oldest first.
+/// One that lasts ends at [`Timestamp::MAX`].
+pub(super) fn outages(
+    sql: &mut dyn Sql,
+    channel: &str,
+    since: Timestamp,
+) -> Result<Vec<Range<Timestamp>>, Error> {
+    let select =
+        "SELECT at_ms, is_up FROM monitor_change WHERE channel = $1 AND at_ms > $2 ORDER BY at_ms";
+    let changes: Vec<StateChange> = sql.query(select, &[&channel, &since])?;
+    let ends = changes.iter().skip(1).map(|(at, _)| *at);
+    let periods = changes.iter().zip(ends.chain([Timestamp::MAX]));
+    let outages = periods.filter(|((_, is_up), _)| *is_up == Some(false));
+    Ok(outages.map(|((start, _), end)| *start..end).collect())
 }
 
 /// Deletes the changes that a clock that was ahead has left in the future. The timers of the monitors

@@ -1,16 +1,22 @@
 //! The faults whose alerts another monitor's failure can hold, and the time that they get after it.
 //! Performs no I/O.
 
-use super::monitor::{Hold, Monitor};
+use super::monitor::Monitor;
 use super::rules::{Rule, RuleState};
 use super::{runs, state};
 use hubbub_shared::Timestamp;
 use std::ops::Range;
 
-/// How long after a report was lost the failure that has caused it may be noticed.
-const DETECTION_MS: i64 = 60_000;
 /// How long a device or a service may take to come back after its cause.
 const STARTUP_MS: i64 = 120_000;
+/// The bounds of the time that a probe gets after its cause, besides its tolerance. Within them, it
+/// gets that a second time.
+const MIN_PROBE_STARTUP_MS: i64 = 20_000;
+const MAX_PROBE_STARTUP_MS: i64 = 60_000;
+/// The longest time before a cause's outage in which it explains a lost report.
+const MAX_DETECTION_MS: i64 = 3_600_000;
+/// The longest time that a monitor gets to report. It is enough for a daily job.
+const MAX_TIME_TO_REPORT_MS: i64 = 26 * 3_600_000;
 
 /// A fault whose alert is due.
 pub(super) struct Fault {
@@ -98,29 +104,52 @@ impl Monitor {
         }
     }
 
-    /// Returns until when the monitor may report after the `outage` of a cause, or `None` if that does
-    /// not explain its `fault`.
+    /// Returns how much earlier than its state shows it the monitor may have failed, in milliseconds.
+    pub(super) fn detection_ms(&self) -> i64 {
+        let deadline = state::deadline_after(&self.state, Timestamp::EPOCH);
+        let scheduled_ms = deadline.map(|at| at.ms_since(Timestamp::EPOCH));
+        let detection_ms = self.definition.check_lifetime_ms().or(scheduled_ms);
+        detection_ms
+            .unwrap_or(0)
+            .clamp(STARTUP_MS, MAX_DETECTION_MS)
+    }
+
+    /// Returns until when the monitor may report after the `outages` of a cause, which have ended, or
+    /// `None` if none of them explains its `fault`. One that starts by `noticed_by` is early enough.
     ///
-    /// It gets that time only once, however often its causes fail, so that they cannot hide it forever.
-    pub(super) fn deadline_after_outage(
+    /// Its time stops during further outages, but does not start again. So a cause that keeps failing
+    /// cannot hide it.
+    pub(super) fn deadline_after_outages(
         &self,
         fault: &Fault,
-        hold: &Hold,
-        outage: &Range<Timestamp>,
+        outages: &[Range<Timestamp>],
+        noticed_by: Timestamp,
     ) -> Option<Timestamp> {
-        let is_affected = |at: Timestamp| {
-            let is_covered = outage.start.sub_ms(DETECTION_MS) <= at || hold.cause.is_some();
-            is_covered && at <= outage.end.add_ms(STARTUP_MS)
+        let explains = |outage: &Range<Timestamp>| match fault.kind {
+            FaultKind::Probed(_) | FaultKind::Aged(_) => true,
+            FaultKind::Missed(at) => {
+                outage.start <= noticed_by && at <= outage.end.add_ms(STARTUP_MS)
+            }
+            FaultKind::Failed(at) => outage.start <= noticed_by && at <= outage.end,
         };
+        let (first, further) = outages[outages.iter().position(explains)?..].split_first()?;
         let needed_ms = match fault.kind {
-            FaultKind::Probed(ms) | FaultKind::Aged(ms) => ms,
-            FaultKind::Missed(at) if !is_affected(at) => return None,
-            FaultKind::Failed(at) if !is_affected(at) || at > outage.end => return None,
+            FaultKind::Probed(ms) => ms + ms.clamp(MIN_PROBE_STARTUP_MS, MAX_PROBE_STARTUP_MS),
+            FaultKind::Aged(ms) => ms,
             FaultKind::Missed(_) | FaultKind::Failed(_) => {
-                state::deadline_after(&self.state, outage.end)?.ms_since(outage.end)
+                state::deadline_after(&self.state, first.end)?.ms_since(first.end)
             }
         };
-        let left_ms = (needed_ms - hold.spent_ms).max(needed_ms.min(STARTUP_MS));
-        Some(outage.end.add_ms(left_ms))
+
+        let mut deadline = first.end.add_ms(needed_ms.min(MAX_TIME_TO_REPORT_MS));
+        for outage in further {
+            let length_ms = outage.end.ms_since(outage.start);
+            if outage.start < deadline {
+                deadline = deadline.add_ms(length_ms);
+            }
+        }
+        let last = further.last().unwrap_or(first);
+        let startup_ms = last.end.ms_since(last.start).min(needed_ms).min(STARTUP_MS);
+        Some(deadline.max(last.end.add_ms(startup_ms)))
     }
 }

@@ -14,7 +14,7 @@ use crate::paging::health::liveness;
 use crate::paging::lists;
 use hubbub_net::rt;
 use hubbub_shared::names::{Pattern, overlap};
-use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::access::{Permission, SubjectKind};
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::delivery::{
     ConditionInfo, MonitorInfo, MonitorState, MonitorsReply, ProbeInfo, RunInfo,
@@ -249,6 +249,8 @@ impl<'a> Describer<'a> {
         status::anticipate(monitor, &self.outages, self.now);
         let (state, problem) = status::status(monitor, self.now);
         let held_by = monitor.state.held_by();
+        let is_shown =
+            |cause: &&str| state == MonitorState::Down && self.call.may(Permission::Read, cause);
         let definition = &monitor.definition;
         let source = &definition.source;
         let schedule = monitor.state.schedule.as_ref();
@@ -283,7 +285,7 @@ impl<'a> Describer<'a> {
             state,
             spec,
             problem,
-            held_by: (held_by.filter(|_| state == MonitorState::Down)).map(str::to_owned),
+            held_by: held_by.filter(is_shown).map(str::to_owned),
             maintenance_until: self.table.silenced_until(&definition.channel, self.now),
             uptime: None,
             every_s: schedule.and_then(MonitorSchedule::every_s),

@@ -21,6 +21,7 @@ mod faults;
 mod fields;
 pub(crate) mod history;
 mod hold;
+mod impact;
 mod judge;
 pub(crate) mod list;
 mod monitor;

@@ -91,11 +91,6 @@ pub(crate) struct Hold {
     /// Since when the alert waits for evidence, such as a fresh check.
     #[serde(rename = "waiting_ms")]
     pub waiting_since: Option<Timestamp>,
-    /// When the cause recovered, unless it has failed again.
-    #[serde(rename = "recovered_ms")]
-    pub recovered_at: Option<Timestamp>,
-    /// How much of its time to report the monitor has had after earlier recoveries.
-    pub spent_ms: i64,
 }
 
 /// A run of a monitored job. See [`hubbub_shared::protocol::delivery::RunInfo`].

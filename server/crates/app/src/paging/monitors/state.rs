@@ -288,7 +288,7 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
                 monitor.state.is_passing = false;
                 if !time_out_runs(&mut monitor.state, now) {
                     let due_at = expected_at(&monitor.state).unwrap_or(now);
-                    add_run(&mut monitor.state, due_at, RunStatus::Missed, None);
+                    miss(&mut monitor.state, due_at);
                 }
             }
             monitor.state.is_down = true;
@@ -308,6 +308,15 @@ pub(crate) fn complete(monitor: &mut Monitor, step: &Step, now: Timestamp) {
         Step::OpenBlind => blind::report(monitor, now),
         Step::ResolveBlind => monitor.state.verdicts.is_blind = false,
         Step::Wait(_) => {}
+    }
+}
+
+/// Takes note that the report which was `due_at` this time is missing, unless that is known.
+pub(super) fn miss(state: &mut State, due_at: Timestamp) {
+    state.is_passing = false;
+    let is_listed = |run: &Run| run.status == RunStatus::Missed && run.at == due_at;
+    if !state.runs.iter().any(is_listed) {
+        add_run(state, due_at, RunStatus::Missed, None);
     }
 }
 

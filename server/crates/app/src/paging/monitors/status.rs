@@ -45,10 +45,7 @@ pub(super) fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option
     };
     let is_pending = !faults.is_empty() || monitor.state.failure.is_some();
     let is_held = monitor.state.held_by().is_some() && history::is_up(monitor, now) == Some(false);
-    let schedule_state = match state::state(monitor, now) {
-        _ if is_held && state::has_lapsed(monitor, now) => MonitorState::Down,
-        state => state,
-    };
+    let schedule_state = state::state(monitor, now);
     let state = match schedule_state {
         MonitorState::Down => MonitorState::Down,
         _ if is_held || alerting.iter().any(|rule| !rule.is_warning) => MonitorState::Down,
@@ -64,6 +61,14 @@ pub(super) fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option
     if is_silent && spot.is_none() && !monitor.definition.source.is_job() {
         let text = texts::lack(monitor).map(|lack| format!("No recent {lack}"));
         faults.insert(0, text.unwrap_or("It has stopped reporting".to_owned()));
+    }
+    if schedule_state == MonitorState::Down && monitor.definition.source.is_job() {
+        let text = if is_silent {
+            "A run is missing"
+        } else {
+            "The last run has failed"
+        };
+        faults.insert(0, text.to_owned());
     }
     let problem = if !faults.is_empty() {
         Some(faults.join("; "))

@@ -7,30 +7,17 @@ use hubbub_broker::Item;
 use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::terminal;
-use hubbub_shared::encoding::text::{approximate_duration, pluralize};
+use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::Headers;
 use hubbub_shared::message::alert::HEARTBEAT;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
 
-/// The number of dependents that the alert of their cause names.
-const MAX_NAMED_DEPENDENTS: usize = 10;
-
 /// Returns the name of a channel for people.
 pub(super) fn name(channel: &str) -> String {
     // Some characters of an MQTT topic, such as a dot, are percent-encoded in its channel.
     escape_text(&percent_decode_str(channel).decode_utf8_lossy())
-}
-
-/// Says that a failure affects `count` dependents, of which those of `channels` may be named.
-pub(super) fn impact<'a>(channels: impl Iterator<Item = &'a str>, count: usize) -> String {
-    let names = Vec::from_iter(channels.take(MAX_NAMED_DEPENDENTS).map(name));
-    match count - names.len() {
-        0 => format!("This affects {}", names.join(", ")),
-        _ if names.is_empty() => format!("This affects {}", pluralize(count, "other monitor")),
-        more => format!("This affects {} and {more} more", names.join(", ")),
-    }
 }
 
 /// Returns what a device has not sent since its last report, to follow the word "no". Returns `None`

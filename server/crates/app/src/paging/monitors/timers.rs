@@ -3,6 +3,7 @@
 use super::blind;
 use super::cache::MonitorCache;
 use super::causes::Review;
+use super::impact::{self, Impact};
 use super::monitor::Monitor;
 use super::patterns::PatternMonitors;
 use super::rules::{PROBE_KEY, WARNING_PRIORITY};
@@ -106,8 +107,8 @@ fn handle_timer(
         }
         step => {
             let mut impact = None;
-            if opens_cause(&monitor, &step) {
-                impact = review.impact(&definition.channel)?;
+            if concerns_dependents(&monitor, &step) {
+                impact = impact::assess(review, &definition.channel)?;
             }
             let mut item = alert_item(&monitor, &step, impact);
             if step == Step::OpenBlind {
@@ -120,11 +121,11 @@ fn handle_timer(
     }
 }
 
-/// Returns `true` if a step opens an alert that can hold those of the monitor's dependents.
-fn opens_cause(monitor: &Monitor, step: &Step) -> bool {
+/// Returns `true` if a step opens or resolves an alert that can hold those of the monitor's dependents.
+fn concerns_dependents(monitor: &Monitor, step: &Step) -> bool {
     match step {
-        Step::Open(_) => !monitor.definition.is_probe(),
-        Step::OpenRule(key) => {
+        Step::Open(_) | Step::Resolve => !monitor.definition.is_probe(),
+        Step::OpenRule(key) | Step::ResolveRule(key) => {
             let mut rules = monitor.rules.iter();
             rules.any(|rule| rule.key() == key && !rule.is_warning)
         }
@@ -186,11 +187,11 @@ fn monitor_message(
     message
 }
 
-/// Composes the message with which a step opens or resolves an alert. See [`Review::impact`].
-fn alert_item(monitor: &Monitor, step: &Step, impact: Option<(String, u8)>) -> ItemBuf<'static> {
+/// Composes the message with which a step opens or resolves an alert.
+fn alert_item(monitor: &Monitor, step: &Step, impact: Option<Impact>) -> ItemBuf<'static> {
     let name = texts::name(&monitor.definition.channel);
     let mut priority = monitor.definition.priority;
-    let (key, (title, mut text)) = match step {
+    let (key, (mut title, mut text)) = match step {
         Step::Open(text) => (HEARTBEAT_KEY, (format!("{name} is down"), text.clone())),
         Step::Wait(_) => unreachable!("waiting publishes nothing"),
         Step::Resolve if monitor.definition.is_probe() => {
@@ -234,15 +235,19 @@ fn alert_item(monitor: &Monitor, step: &Step, impact: Option<(String, u8)>) -> I
         }
     };
 
-    if let Some((sentence, held_priority)) = impact {
-        text = format!("{text}\n{sentence}");
-        priority = priority.max(held_priority);
-    }
-
-    let (state, priority) = match step {
+    let (state, mut priority) = match step {
         Step::Open(_) | Step::OpenRule(_) | Step::OpenBlind => (AlertState::Open, priority),
         _ => (AlertState::Resolved, RESOLUTION_PRIORITY),
     };
+    if let Some(impact) = impact {
+        if state == AlertState::Open {
+            text = format!("{text}\n{}", impact.sentence);
+            priority = priority.max(impact.priority);
+        } else if let Some(reservation) = impact.reservation {
+            title = format!("{title}, {reservation}");
+        }
+    }
+
     let mut headers = Headers::default();
     headers.set("title", &title);
     headers.set("priority", &priority.to_string());
