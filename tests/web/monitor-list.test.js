@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { causeOf, groupMonitors } from "../../server/web/core/monitor-list.js";
+import { groupMonitors } from "../../server/web/core/monitor-list.js";
 import { describeBars, formatPercent, kindOfBar, spanOf } from "../../server/web/core/uptime.js";
 
 const monitor = (channel, state = "up", fields = {}) => ({ channel, state, ...fields });
@@ -46,12 +46,6 @@ test("a cause is on top, followed by what it holds", () => {
 
 test("faults that hold each other are still listed", () => {
   assert.deepEqual(outline([held("a", "b"), held("b", "a")]), [["Faults", "a", "b"]]);
-});
-
-test("a pattern is held only if all of its devices that are down are", () => {
-  const devices = [held("z.a", "bridge"), monitor("z.b", "warning")];
-  assert.equal(causeOf({ devices }), "bridge");
-  assert.equal(causeOf({ devices: [...devices, monitor("z.c", "down")] }), undefined);
 });
 
 test("a failure is long from a 24th of a bar's time, and outranks maintenance", () => {

@@ -18,20 +18,11 @@ export const isFault = ({ state, maintenance_until }) =>
   FAULT_STATES.includes(state) && !maintenance_until;
 
 /**
- * Returns the cause that holds a monitor's alert, or those of all devices that a pattern lists.
- * @param {Monitor} monitor
- */
-export function causeOf({ held_by, devices = [] }) {
-  const down = devices.filter(({ state }) => state === "down");
-  return held_by ?? (down.every((device) => device.held_by) ? down[0]?.held_by : undefined);
-}
-
-/**
  * Sorts the causes to the top, each followed by what it holds, and the rest worst first.
  * @param {Monitor[]} faults Sorted by name.
  */
 function sortFaults(faults) {
-  const byCause = Map.groupBy(faults, causeOf);
+  const byCause = Map.groupBy(faults, ({ held_by }) => held_by);
   const channels = new Set(faults.map(({ channel }) => channel));
   /** @param {Monitor} fault */
   const rank = ({ channel, state }) => (byCause.has(channel) ? -1 : FAULT_STATES.indexOf(state));
@@ -45,7 +36,7 @@ function sortFaults(faults) {
     sorted.add(fault);
     byCause.get(fault.channel)?.forEach(add);
   }
-  const roots = ranked.filter((fault) => !channels.has(causeOf(fault) ?? ""));
+  const roots = ranked.filter((fault) => !channels.has(fault.held_by ?? ""));
   // Right after a change of what they need, two faults may hold each other. Neither is a root then.
   [...roots, ...ranked].forEach(add);
   return [...sorted];
@@ -60,21 +51,22 @@ const collator = new Intl.Collator("en", { numeric: true });
  * Returns the faults, and then the other monitors by the first token of their names. Those that
  * share it with no other come last, in one group.
  * @param {readonly Monitor[]} all
+ * @param {(monitor: Monitor) => boolean} [isAmongFaults]
  * @returns {MonitorGroup[]}
  */
-export function groupMonitors(all) {
+export function groupMonitors(all, isAmongFaults = isFault) {
   const sorted = all.toSorted((a, b) => collator.compare(a.channel, b.channel));
   /** @type {MonitorGroup[]} */
   const named = [];
   /** @type {Monitor[]} */
   const others = [];
   for (const [token, members] of Map.groupBy(sorted, firstToken)) {
-    const monitors = members.filter((monitor) => !isFault(monitor));
+    const monitors = members.filter((monitor) => !isAmongFaults(monitor));
     if (members.length > 1) named.push({ key: `named ${token}`, title: token, monitors });
     else others.push(...monitors);
   }
   const groups = [
-    { key: "faults", title: "Faults", monitors: sortFaults(sorted.filter(isFault)) },
+    { key: "faults", title: "Faults", monitors: sortFaults(sorted.filter(isAmongFaults)) },
     ...named,
     { key: "others", title: named.length ? "Others" : "Monitors", monitors: others },
   ];

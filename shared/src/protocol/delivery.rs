@@ -614,10 +614,11 @@ pub struct MonitorInfo {
     /// probe's headers have only their names, and only admins see its query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<MonitorSpec>,
-    /// Why the monitor is not up, in words for people, if a reading or a check is the reason.
+    /// Why the monitor is not up, in words for people, if a run, a reading or a check is the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The channel of a monitor that this one needs, if its failure holds this one's alert.
+    /// The channel of a monitor that this one needs, if its failure holds this one's alert. For a
+    /// pattern, that of its worst device.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_by: Option<String>,
     /// The end of the silence that covers the monitor now, if any (RFC 3339).

@@ -2,7 +2,7 @@
 
 /** @import { Monitor } from "../../core/monitors.js" */
 
-import { causeOf, isFault } from "../../core/monitor-list.js";
+import { isFault } from "../../core/monitor-list.js";
 import { formatPercent } from "../../core/uptime.js";
 import { formatMoment } from "../../lib/format.js";
 import { h, icon } from "../../lib/tree.js";
@@ -32,7 +32,7 @@ const SUCCESSES = { ping: "success", activity: "reading", probe: "good answer" }
  */
 export function stateOf(monitor) {
   if (monitor.maintenance_until) return MAINTENANCE;
-  return causeOf(monitor) ? HELD : STATES[monitor.state];
+  return monitor.held_by ? HELD : STATES[monitor.state];
 }
 
 /** @param {Monitor} monitor */
@@ -51,13 +51,13 @@ export function describeState(monitor) {
   if (maintenance_until) {
     return `${STATES[state].label}, silenced until ${formatMoment(maintenance_until)}`;
   }
-  const cause = causeOf(monitor);
-  if (cause) return `Down, held by ${cause}`;
+  if (monitor.held_by) return `Down, held by ${monitor.held_by}`;
 
   const troubled = devices.filter(isFault);
   if (troubled.length) {
     return troubled.map((device) => `${device.channel}: ${describeState(device)}`).join("; ");
   }
+  if (problem && monitor.kind === "ping") return `${problem}. ${describeLastSuccess(monitor)}`;
   return problem ?? (isFault(monitor) ? describeLastSuccess(monitor) : describeSchedule(monitor));
 }
 

@@ -75,7 +75,7 @@ function monitorPage(context, redraw) {
 
   return () => {
     const { value, error } = query.follow(
-      [state.delivery.monitors.items, freshness(state)],
+      [state.delivery.monitors.items, freshness(state), spanOf(state.query)],
       async () => ({
         monitor: await actions.delivery.fetchMonitor(channel, spanOf(state.query)),
       }),
@@ -135,7 +135,11 @@ export function monitorsPage(context, redraw) {
   /** @param {readonly Monitor[]} items */
   function renderList(items) {
     const text = searchForm(filter.text.trim());
-    const groups = groupMonitors(items.filter(({ channel }) => searchForm(channel).includes(text)));
+    const groups = groupMonitors(
+      items.filter(({ channel }) => searchForm(channel).includes(text)),
+      // A row with a form stays in its group, because moving it would take away the focus.
+      (monitor) => isFault(rows.get(monitor.channel)?.edited ?? monitor),
+    );
     revealAdded(groups.flatMap(({ monitors }) => monitors));
     const sections = groups.map(({ key, title, monitors }) =>
       h(

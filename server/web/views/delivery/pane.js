@@ -44,6 +44,13 @@ const PAGES = {
   setup: setupPage,
 };
 
+/** Returns the part of the URL that selects the view. Another period of uptimes keeps its forms. */
+function viewKey() {
+  const query = new URLSearchParams(location.search);
+  query.delete("span");
+  return query.toString();
+}
+
 export class DeliveryPane {
   #context;
   #pane = $("#delivery");
@@ -58,7 +65,7 @@ export class DeliveryPane {
     this.#context = context;
     context.on("accountChanged", () => this.#open());
     context.on("route", () => {
-      if (location.search !== this.#query) this.#open();
+      if (viewKey() !== this.#query) this.#open();
     });
   }
 
@@ -107,7 +114,7 @@ export class DeliveryPane {
   #open() {
     const { page, alertsView, query } = this.#context.state;
     const hadFocus = this.#container.contains(document.activeElement);
-    this.#query = location.search;
+    this.#query = viewKey();
     this.#pane.hidden = !isDeliveryPage(page);
     this.#view = null;
     if (isDeliveryPage(page)) {

@@ -19,6 +19,9 @@ simulate!(
     maintenance_that_overruns_pages_the_cause,
     cause_with_an_older_fault_holds_when_it_dies,
     rare_job_waits_a_day_at_most,
+    one_lost_check_neither_pages_nor_hides,
+    link_that_stutters_before_it_dies_pages_once,
+    outage_of_which_nobody_was_told_excuses_no_run,
     warning_is_no_cause,
     chain_pages_its_root,
     bridge_holds_silence_but_no_bad_reading,
@@ -109,7 +112,7 @@ fn rare_cause_is_checked_afresh_on_any_server(world: &World) {
     let _peers = ["beta", "gamma"].map(|name| world.hub_named(name).start());
     let (mut f, hook) = network(world, "every=1h for=30m", "every=10s for=0s");
     respond(&["router", "a", "b"], Response::Refuse);
-    world.advance(13 * SECOND);
+    world.advance(20 * SECOND);
     assert_eq!(events(&f, &hook), ["alert.opened router"]);
 
     // While it holds an alert, its recovery does not wait for its interval either.
@@ -244,6 +247,14 @@ fn cause_with_an_older_fault_holds_when_it_dies(world: &World) {
     world.advance(10 * MINUTE);
     assert_eq!(f.unresolved().len(), 2);
     assert_eq!(f.monitor("a")["held_by"], "host");
+
+    Receiver.set_body("proxy", "degraded");
+    probe(&mut f, "proxy", r#"for=10m expect="body contains fine""#);
+    probe(&mut f, "b", "needs=proxy");
+    world.advance(15 * MINUTE);
+    respond(&["proxy", "b"], Response::Refuse);
+    world.advance(5 * MINUTE);
+    assert_eq!(f.monitor("b")["held_by"], "proxy");
 }
 
 fn rare_job_waits_a_day_at_most(world: &World) {
@@ -266,6 +277,45 @@ fn rare_job_waits_a_day_at_most(world: &World) {
     world.fast_forward(2 * HOUR);
     assert_eq!(f.unresolved(), ["report heartbeat"]);
     assert_eq!(f.monitor("report")["runs"].as_array().unwrap().len(), 1);
+}
+
+fn one_lost_check_neither_pages_nor_hides(world: &World) {
+    let (mut f, hook) = network(world, "every=1h", "every=10s");
+    let url = text(&f.run("monitor add job every=1d needs=router")["ping_url"]);
+    let path = &url[url.find("/v1/").unwrap()..];
+    Receiver.respond("a", Response::Refuse);
+    world.advance(100 * SECOND);
+
+    Receiver.respond_once("router", Response::Status(503), "");
+    f.hub.http(&format!("GET {path}/fail"), &[], "");
+    world.advance(40 * SECOND);
+    assert_eq!(events(&f, &hook), ["alert.opened a", "alert.opened job"]);
+    assert_eq!(f.monitor("job")["problem"], "A run has failed");
+}
+
+fn link_that_stutters_before_it_dies_pages_once(world: &World) {
+    let (f, hook) = network(world, "", "every=10s");
+    Receiver.take("router");
+    Receiver.respond_once("router", Response::Refuse, "");
+    Receiver.next("router");
+    world.advance(20 * SECOND);
+    respond(&["router", "a", "b"], Response::Refuse);
+    world.advance(10 * MINUTE);
+    assert_eq!(events(&f, &hook), ["alert.opened router"]);
+}
+
+fn outage_of_which_nobody_was_told_excuses_no_run(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    f.pager(">", "hook", "");
+    f.run(r#"monitor add nas expect="== online""#);
+    f.run("monitor add job every=1h grace=10m needs=nas");
+    world.fast_forward(58 * MINUTE);
+    f.run("silence nas 6m");
+    f.reading(world, "nas", "offline");
+    world.advance(5 * MINUTE);
+    f.reading(world, "nas", "online");
+    world.advance(8 * MINUTE);
+    assert_eq!(f.unresolved(), ["job heartbeat"]);
 }
 
 fn warning_is_no_cause(world: &World) {
@@ -318,6 +368,8 @@ fn bridge_holds_silence_but_no_bad_reading(world: &World) {
     assert_eq!(f.monitor_state("z.attic"), "down");
     f.reading(world, "z/bath", r#"{"leak":true}"#);
     assert_eq!(f.unresolved()[0], "z.bath leak-should-be-false");
+    // A pattern is not shown as held while one of its devices has an alert.
+    assert!(f.monitor("z.*")["held_by"].is_null());
 
     f.reading(world, "z/bridge", r#"{"state":"online"}"#);
     for _ in 0..4 {

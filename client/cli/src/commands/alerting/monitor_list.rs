@@ -3,7 +3,7 @@
 use super::monitors::describe;
 use crate::commands::lists::report_empty;
 use crate::commands::messaging::schedules::format_timestamp;
-use hubbub_client::delivery::{MonitorInfo, MonitorState, MonitorsReply};
+use hubbub_client::delivery::{MonitorInfo, MonitorKind, MonitorState, MonitorsReply};
 use hubbub_console::exit::Failure;
 use hubbub_console::output::{Output, print_notice};
 use hubbub_console::style::Style;
@@ -89,7 +89,10 @@ fn sort_faults(faults: &mut [&MonitorInfo]) {
         .iter()
         .map(|fault| (fault.channel.as_str(), *fault))
         .collect();
-    let causes: HashSet<&str> = faults.iter().filter_map(|fault| cause_of(fault)).collect();
+    let causes: HashSet<&str> = faults
+        .iter()
+        .filter_map(|fault| fault.held_by.as_deref())
+        .collect();
     faults.sort_by_cached_key(|fault| {
         // The key is the chain of causes that ends with the fault.
         let mut chain = Vec::new();
@@ -101,29 +104,18 @@ fn sort_faults(faults: &mut [&MonitorInfo]) {
                 break;
             }
             chain.insert(0, rank);
-            next = cause_of(monitor).and_then(|cause| by_channel.get(cause).copied());
+            next = (monitor.held_by.as_deref()).and_then(|cause| by_channel.get(cause).copied());
         }
         chain
     });
-}
-
-/// Returns the cause that holds a monitor's alert, or those of all devices that a pattern lists.
-fn cause_of(monitor: &MonitorInfo) -> Option<&str> {
-    let is_down = |device: &&MonitorInfo| device.state == MonitorState::Down;
-    let mut down = monitor.devices.iter().filter(is_down);
-    let held_by = down.next().unwrap_or(monitor).held_by.as_deref();
-    held_by.filter(|_| down.all(|device| device.held_by.is_some()))
 }
 
 fn print_rows(rows: &[Row<'_>], may_cut: bool, out: &mut Output) -> Result<(), Failure> {
     let Some(first) = rows.first() else {
         return Ok(());
     };
-    // An older hub reports no uptimes.
-    let period = match &first.monitor.uptime {
-        Some(uptime) => format!("LAST {}", format_seconds(uptime.span_s)),
-        None => "HISTORY".to_owned(),
-    };
+    let span_s = first.monitor.uptime.as_ref().map(|uptime| uptime.span_s);
+    let period = format!("LAST {}", or_dash(span_s.map(format_seconds)));
     let table = Table::new(rows)
         .left("CHANNEL", |row| &row.name)
         .left("STATE", |row| row.monitor.state)
@@ -212,25 +204,36 @@ fn summary(monitor: &MonitorInfo) -> String {
     if let Some(until) = monitor.maintenance_until {
         parts.push(format!("maintenance until {}", format_timestamp(until)));
     }
-    if let Some(cause) = cause_of(monitor) {
+    if let Some(cause) = &monitor.held_by {
         parts.push(format!("held by {cause}"));
     }
     if let Some(count) = monitor.device_count {
         parts.push(pluralize(count, "device"));
-    } else if is_fault(monitor) && monitor.problem.is_none() {
+    }
+    parts.extend(monitor.problem.clone());
+    let lacks_time = monitor.problem.is_none() || monitor.kind == MonitorKind::Ping;
+    if is_fault(monitor) && lacks_time && monitor.device_count.is_none() {
+        let success = success_name(monitor);
         parts.push(match monitor.last_success_at {
-            Some(at) => format!("last success {}", format_timestamp(at)),
+            Some(at) => format!("{success} {}", format_timestamp(at)),
             None => "no success yet".to_owned(),
         });
     }
-    parts.extend(monitor.problem.clone());
     parts.join("; ")
+}
+
+/// Says what [`MonitorInfo::last_success_at`] is the time of.
+fn success_name(monitor: &MonitorInfo) -> &'static str {
+    match monitor.kind {
+        MonitorKind::Activity => "last reading",
+        MonitorKind::Ping | MonitorKind::Probe => "last success",
+    }
 }
 
 fn print_details(monitor: &MonitorInfo, out: &mut Output) -> Result<(), Failure> {
     let mut lines = describe(monitor);
     let last_success = monitor.last_success_at.map(format_timestamp);
-    lines.push(("last success", last_success));
+    lines.push((success_name(monitor), last_success));
     out.line("")?;
     out.text(&key_values(&lines, out.style))?;
     if monitor.runs.is_empty() {

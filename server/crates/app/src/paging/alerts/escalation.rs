@@ -190,8 +190,9 @@ impl<'a> Pager<'a> {
         if previous != paging || alert.skipped != skipped {
             db::update_paging(self.sql, alert)?;
         }
-        let has_new_status = previous.unzip().0 != paging.unzip().0 || !alert.is_unresolved();
-        if has_new_status && alert.tenant.is_none() {
+        // An alert that is not open has no status, but may have been silenced or resolved.
+        let may_have_changed = paging.is_none() || previous.unzip().0 != paging.unzip().0;
+        if may_have_changed && alert.tenant.is_none() {
             monitors::needs::wake_dependents(self.sql, &alert.channel, self.wakeups)?;
         }
         if alert.is_unresolved() && !matches!(paging, Some((PagingStatus::Active, _))) {

@@ -28,6 +28,8 @@ struct Entries {
     patterns: Arc<PatternMonitors>,
     /// The channels and patterns whose monitors are on the status page.
     public: BTreeSet<String>,
+    /// The needs of the channels and patterns whose monitors have any.
+    needs: BTreeMap<String, Vec<String>>,
 }
 
 impl MonitorCache {
@@ -37,6 +39,7 @@ impl MonitorCache {
                 etag: 0,
                 channels: BTreeMap::new(),
                 public: BTreeSet::new(),
+                needs: BTreeMap::new(),
                 patterns: Arc::new(PatternMonitors::new(Vec::new(), private.clone())),
             }),
             private,
@@ -69,7 +72,11 @@ impl MonitorCache {
         let is_kept = |name: &String| changed.as_ref().is_some_and(|names| !names.contains(name));
         entries.channels.retain(|name, _| is_kept(name));
         entries.public.retain(is_kept);
+        entries.needs.retain(|name, _| is_kept(name));
         for monitor in monitors {
+            if !monitor.needs.is_empty() {
+                (entries.needs).insert(monitor.channel.clone(), monitor.needs.clone());
+            }
             if monitor.listing.is_some() {
                 entries.public.insert(monitor.channel.clone());
             }
@@ -116,6 +123,12 @@ impl MonitorCache {
     /// Returns the channels and patterns whose monitors are on the status page.
     pub(crate) fn public(&self) -> Vec<String> {
         self.entries.read().public.iter().cloned().collect()
+    }
+
+    /// Returns `true` if any monitor needs that of a channel.
+    pub(crate) fn is_needed(&self, channel: &str) -> bool {
+        let entries = self.entries.read();
+        entries.needs.values().flatten().any(|it| it == channel)
     }
 
     /// Returns `true` if a channel's monitor is a probe.

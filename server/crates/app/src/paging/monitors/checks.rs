@@ -45,7 +45,7 @@ pub(super) struct JudgedCheck {
     /// Whether the address has answered properly. Otherwise the conditions are suspended.
     has_answered: bool,
     /// See [`ProbeReading::ok`].
-    is_ok: bool,
+    pub is_ok: bool,
     observations: Vec<(Arc<str>, Observation)>,
     /// The warnings that have found no usable value, each with a sentence that says so.
     gaps: Vec<(Arc<str>, String)>,

@@ -38,6 +38,22 @@ pub(super) enum FaultKind {
     Aged(i64),
 }
 
+impl Fault {
+    /// Returns `true` if a failure that has ended `at` this time may still have caused the fault.
+    pub(super) fn began_by(&self, at: Timestamp) -> bool {
+        match self.kind {
+            FaultKind::Probed(_) | FaultKind::Aged(_) => self.well_at < at,
+            FaultKind::Missed(due_at) => due_at <= at.add_ms(STARTUP_MS),
+            FaultKind::Failed(failed_at) => failed_at <= at,
+        }
+    }
+
+    /// Returns until when a probe may recover after a cause's `outage` of which nobody was told.
+    pub(super) fn deadline_after_blip(&self, outage: &Range<Timestamp>) -> Option<Timestamp> {
+        matches!(self.kind, FaultKind::Probed(_)).then(|| after_startup(outage, STARTUP_MS))
+    }
+}
+
 impl Monitor {
     /// Returns the rules that may be held, and whose alerts are not open.
     fn holdable_rules(&self) -> impl Iterator<Item = (&Rule, &RuleState)> {
@@ -125,13 +141,8 @@ impl Monitor {
         outages: &[Range<Timestamp>],
         noticed_by: Timestamp,
     ) -> Option<Timestamp> {
-        let explains = |outage: &Range<Timestamp>| match fault.kind {
-            FaultKind::Probed(_) | FaultKind::Aged(_) => true,
-            FaultKind::Missed(at) => {
-                outage.start <= noticed_by && at <= outage.end.add_ms(STARTUP_MS)
-            }
-            FaultKind::Failed(at) => outage.start <= noticed_by && at <= outage.end,
-        };
+        let explains =
+            |outage: &Range<Timestamp>| outage.start <= noticed_by && fault.began_by(outage.end);
         let (first, further) = outages[outages.iter().position(explains)?..].split_first()?;
         let needed_ms = match fault.kind {
             FaultKind::Probed(ms) => ms + ms.clamp(MIN_PROBE_STARTUP_MS, MAX_PROBE_STARTUP_MS),
@@ -149,7 +160,12 @@ impl Monitor {
             }
         }
         let last = further.last().unwrap_or(first);
-        let startup_ms = last.end.ms_since(last.start).min(needed_ms).min(STARTUP_MS);
-        Some(deadline.max(last.end.add_ms(startup_ms)))
+        Some(deadline.max(after_startup(last, needed_ms)))
     }
+}
+
+/// Returns when something has come back after an `outage`. That takes at most as long as the outage.
+fn after_startup(outage: &Range<Timestamp>, max_ms: i64) -> Timestamp {
+    let length_ms = outage.end.ms_since(outage.start);
+    outage.end.add_ms(length_ms.min(max_ms).min(STARTUP_MS))
 }

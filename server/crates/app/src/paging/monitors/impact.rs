@@ -1,7 +1,7 @@
 //! What the alert of a cause says about its dependents.
 
-use super::causes::Review;
 use super::monitor::Monitor;
+use super::review::Review;
 use super::{db, history, needs, texts};
 use crate::context::SqlResult;
 use hubbub_shared::encoding::text::pluralize;

@@ -215,7 +215,11 @@ impl<'a> Describer<'a> {
             info.devices.push(self.describe_row(&mut device));
         }
         let devices = &mut info.devices;
-        devices.sort_by_cached_key(|device| (device.state, device.channel.clone()));
+        devices.sort_by_cached_key(|device| {
+            let (is_silenced, is_held) =
+                (device.maintenance_until.is_some(), device.held_by.is_some());
+            (is_silenced, device.state, is_held, device.channel.clone())
+        });
 
         let verdicts = devices.iter().flat_map(|device| &device.conditions);
         for fault in verdicts.filter(|condition| condition.holds == Some(false)) {
@@ -226,6 +230,9 @@ impl<'a> Describer<'a> {
 
         let worst = devices.first();
         info.state = worst.map_or(MonitorState::New, |device| device.state);
+        info.held_by = worst.and_then(|device| device.held_by.clone());
+        let silenced_until = worst.and_then(|device| device.maintenance_until);
+        info.maintenance_until = info.maintenance_until.or(silenced_until);
         info.problem = None;
         if worst.is_none() {
             info.problem = Some("Waiting for the next reading of a device".to_owned());
@@ -248,7 +255,7 @@ impl<'a> Describer<'a> {
     fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
         status::anticipate(monitor, &self.outages, self.now);
         let (state, problem) = status::status(monitor, self.now);
-        let held_by = monitor.state.held_by();
+        let held_by = status::held_by(monitor);
         let is_shown =
             |cause: &&str| state == MonitorState::Down && self.call.may(Permission::Read, cause);
         let definition = &monitor.definition;

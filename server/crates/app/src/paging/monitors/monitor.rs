@@ -79,7 +79,7 @@ pub(crate) struct Verdicts {
 }
 
 /// Keeps an alert from opening, because a monitor that this one needs may explain its fault. See
-/// [`super::causes`].
+/// [`super::review`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Hold {

@@ -165,7 +165,12 @@ async fn repeat(
         if is_requested || last_faults.as_ref() != Some(&faults) {
             server.paging.activity.urgent.notify(1);
         }
-        due_at += next_interval(&monitor, last_faults.as_deref(), &faults);
+        // Which faults of its dependents it explains depends on when exactly it has failed.
+        if !check.is_ok && server.effects.monitors.is_needed(&monitor.channel) {
+            due_at += MIN_PROBE_INTERVAL;
+        } else {
+            due_at += next_interval(&monitor, last_faults.as_deref(), &faults);
+        }
         last_faults = Some(faults);
     }
 }

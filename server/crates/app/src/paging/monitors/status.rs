@@ -1,10 +1,10 @@
 //! The state of a monitor as lists show it.
 
-use super::monitor::Monitor;
+use super::monitor::{Monitor, Run, State};
 use super::rules::Rule;
 use super::{history, state, texts};
 use hubbub_shared::Timestamp;
-use hubbub_shared::protocol::delivery::MonitorState;
+use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
 use std::ops::Range;
 
 /// Applies what the time has changed, such as a run that an outage excuses, before the monitor's timer
@@ -62,13 +62,8 @@ pub(super) fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option
         let text = texts::lack(monitor).map(|lack| format!("No recent {lack}"));
         faults.insert(0, text.unwrap_or("It has stopped reporting".to_owned()));
     }
-    if schedule_state == MonitorState::Down && monitor.definition.source.is_job() {
-        let text = if is_silent {
-            "A run is missing"
-        } else {
-            "The last run has failed"
-        };
-        faults.insert(0, text.to_owned());
+    if state == MonitorState::Down && monitor.definition.source.is_job() {
+        faults.extend(describe_last_run(&monitor.state).map(str::to_owned));
     }
     let problem = if !faults.is_empty() {
         Some(faults.join("; "))
@@ -80,4 +75,22 @@ pub(super) fn status(monitor: &Monitor, now: Timestamp) -> (MonitorState, Option
         no_data
     };
     (state, problem)
+}
+
+/// Says what was wrong with a job's last finished run, if anything was.
+fn describe_last_run(state: &State) -> Option<&'static str> {
+    let is_finished = |run: &&Run| run.status != RunStatus::Running;
+    match state.runs.iter().rfind(is_finished)?.status {
+        RunStatus::Failure => Some("A run has failed"),
+        RunStatus::Timeout => Some("A run has not ended in time"),
+        RunStatus::Missed => Some("A run is missing"),
+        RunStatus::Running | RunStatus::Success | RunStatus::Excused => None,
+    }
+}
+
+/// Returns the cause that holds a monitor's alert, unless it has another that is no warning.
+pub(super) fn held_by(monitor: &Monitor) -> Option<&str> {
+    let mut errors = monitor.active_rules().filter(|(rule, _)| !rule.is_warning);
+    let has_alert = errors.any(|(_, state)| state.is_some_and(|state| state.is_open));
+    (monitor.state.held_by()).filter(|_| !has_alert && !monitor.state.is_down)
 }

@@ -2,10 +2,10 @@
 
 use super::blind;
 use super::cache::MonitorCache;
-use super::causes::Review;
 use super::impact::{self, Impact};
 use super::monitor::Monitor;
 use super::patterns::PatternMonitors;
+use super::review::Review;
 use super::rules::{PROBE_KEY, WARNING_PRIORITY};
 use super::state::{self, Step};
 use super::{db, history, texts};

@@ -7,10 +7,11 @@
 //! 2. after that, until the dependent has had time to report;
 //! 3. for at most [`MAX_WAIT`], until it is known whether its causes are well.
 
+use super::cause::Cause;
 use super::hold::{Fault, FaultKind};
 use super::monitor::{Hold, Monitor};
 use super::patterns::PatternMonitors;
-use super::{db, history, needs, state};
+use super::{db, needs, state};
 use crate::context::SqlResult;
 use crate::paging::alerts;
 use crate::paging::alerts::db::Alert;
@@ -19,17 +20,17 @@ use crate::paging::hub_message::HubMessage;
 use crate::paging::oncall::coverage::Coverage;
 use hubbub_auth::AccessControl;
 use hubbub_shared::Timestamp;
-use hubbub_shared::message::alert::HEARTBEAT_KEY;
 use hubbub_shared::protocol::delivery::PagingStatus;
 use hubbub_store::HubLock;
 use hubbub_store::hints::Hint;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest time for which an alert waits for evidence. It covers two of the slowest checks.
 const MAX_WAIT: Duration = Duration::from_secs(130);
-/// The interval at which a held alert is reviewed, and a probe that holds it is checked.
+/// How long a probe's checks must have failed before a dependent can make it open its alert early.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
+/// The interval at which a held alert is reviewed.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 /// The bounds of the interval at which a waiting alert is reviewed. Within them, it is half the wait.
 const MIN_POLL_MS: i64 = 200;
@@ -47,64 +48,6 @@ pub(super) struct Review<'a> {
     pub messages: &'a mut Vec<HubMessage>,
 }
 
-/// A monitor that a dependent needs.
-struct Cause {
-    monitor: Monitor,
-    /// Its most urgent unresolved alert, or else the one that was resolved last. It is no warning.
-    alert: Option<Alert>,
-    /// Its outages that began after the dependent had last reported well. See [`history::outages`].
-    outages: Vec<Range<Timestamp>>,
-}
-
-impl Cause {
-    fn channel(&self) -> &str {
-        &self.monitor.definition.channel
-    }
-
-    /// Returns `true` if it fails now, and that may explain the dependent's fault.
-    fn is_failing(&self) -> bool {
-        (self.outages.last()).is_some_and(|outage| outage.end == Timestamp::MAX)
-    }
-
-    /// Returns its unresolved alert, if it [is failing](Cause::is_failing).
-    fn open_alert(&self) -> Option<&Alert> {
-        let alert = self.alert.as_ref();
-        alert.filter(|alert| alert.is_unresolved() && self.is_failing())
-    }
-
-    /// Returns until when a `dependent` may report, now that this cause is well again. Returns `None` if
-    /// its outages do not explain the `fault`.
-    fn deadline_for(&self, dependent: &Monitor, fault: &Fault, hold: &Hold) -> Option<Timestamp> {
-        // A job or a device may get hours, so somebody must have been told of the cause.
-        let resolved_at = self.alert.as_ref().map(|alert| alert.resolved_at);
-        let has_alerted = resolved_at.is_some_and(|at| at.is_none_or(|at| at > fault.well_at));
-        let noticed_by = match fault.kind {
-            FaultKind::Probed(_) => Timestamp::MAX,
-            _ if !has_alerted => return None,
-            FaultKind::Missed(at) | FaultKind::Failed(at) if hold.cause.is_none() => {
-                at.add_ms(self.monitor.detection_ms())
-            }
-            _ => Timestamp::MAX,
-        };
-        dependent.deadline_after_outages(fault, &self.outages, noticed_by)
-    }
-
-    /// Returns until when this cause may report, if it is a probe that was held by one of `others`,
-    /// and that has recovered.
-    fn own_deadline(&self, others: &[Cause]) -> Option<Timestamp> {
-        let state = &self.monitor.state;
-        let holder = others
-            .iter()
-            .find(|other| Some(other.channel()) == state.held_by())?;
-        (self.monitor.definition.is_probe() && !holder.is_failing()).then(|| state.held_until())
-    }
-
-    /// Returns `true` if it has reported since `at`, or a check of it has begun.
-    fn has_reported_since(&self, at: Timestamp) -> bool {
-        self.monitor.state.success_at >= Some(at)
-    }
-}
-
 impl Review<'_> {
     /// Sets or removes the [`Hold`] of a monitor. The caller must store it.
     pub(super) fn update_hold(&mut self, monitor: &mut Monitor) -> SqlResult<()> {
@@ -120,7 +63,7 @@ impl Review<'_> {
         let mut causes = Vec::new();
         for cause in needs::causes(self.sql, self.patterns, &monitor.needs, self.now)? {
             if cause.definition.channel != monitor.definition.channel {
-                causes.push(self.examine(cause, &fault)?);
+                causes.push(Cause::examine(self.sql, cause, &fault)?);
             }
         }
         // The cause of a cause is named first.
@@ -140,38 +83,9 @@ impl Review<'_> {
         Ok(())
     }
 
-    fn examine(&mut self, monitor: Monitor, fault: &Fault) -> SqlResult<Cause> {
-        let channel = &monitor.definition.channel;
-        let errors = monitor.rules.iter().filter(|rule| !rule.is_warning);
-        let schedule_key = (!monitor.definition.is_probe()).then_some(HEARTBEAT_KEY);
-        let mut alerts = Vec::new();
-        for key in errors.map(|rule| rule.key()).chain(schedule_key) {
-            alerts.extend(alerts::db::latest(self.sql, channel, key)?);
-        }
-
-        let mut outages = history::outages(self.sql, channel, fault.well_at)?;
-        // A cause that is down already stores no change for a further fault.
-        let unresolved = alerts.iter().filter(|alert| alert.is_unresolved());
-        let down_since = unresolved.map(|alert| alert.opened_at).min();
-        if outages.is_empty()
-            && let Some(down_since) = down_since
-            && let Some(latest) = alerts.iter().max_by_key(|alert| alert.opened_at)
-            && latest.opened_at > down_since.max(fault.well_at)
-        {
-            outages.push(latest.opened_at..latest.resolved_at.unwrap_or(Timestamp::MAX));
-        }
-
-        let rank = |alert: &Alert| (alert.resolved_at.unwrap_or(Timestamp::MAX), alert.priority);
-        Ok(Cause {
-            alert: alerts.into_iter().max_by_key(rank),
-            outages,
-            monitor,
-        })
-    }
-
     /// Holds the alert if that of a cause stands in for it.
     fn is_covered(
-        &mut self,
+        &self,
         monitor: &Monitor,
         fault: &Fault,
         causes: &[Cause],
@@ -185,10 +99,6 @@ impl Review<'_> {
             return false;
         };
 
-        // A probe with a long interval would hold its dependents long after it has recovered.
-        if !cause.has_reported_since(self.now - REVIEW_INTERVAL) {
-            self.request_check(&cause.monitor);
-        }
         hold.cause = Some(cause.channel().to_owned());
         hold.waiting_since = None;
         hold.review_at = self.now + REVIEW_INTERVAL;
@@ -212,10 +122,9 @@ impl Review<'_> {
             Some((PagingStatus::Silenced, _)) => true,
             Some((PagingStatus::QuietHours, until)) if until <= self.now => true,
             Some(_) => {
-                let coverage = Coverage::new(self.table, self.access);
                 let followers = |channel| self.table.subscribers(channel, self.access, self.now);
                 let informed = followers(&alert.channel);
-                coverage.paged(channel, priority, self.now).is_empty()
+                self.pages_nobody(channel, priority)
                     && (followers(channel).iter())
                         .all(|follower| informed.iter().any(|other| other.id == follower.id))
             }
@@ -230,11 +139,16 @@ impl Review<'_> {
         causes: &[Cause],
         hold: &mut Hold,
     ) -> bool {
+        let was_held = hold.cause.is_some();
+        let pages_nobody = self.pages_nobody(&monitor.definition.channel, fault.priority);
         let deadlines = causes.iter().filter_map(|cause| {
             let deadline = if cause.is_failing() {
                 cause.own_deadline(causes)
+            } else if cause.has_alerted(fault) && (cause.was_heard || was_held || pages_nobody) {
+                cause.deadline_for(monitor, fault, was_held)
             } else {
-                cause.deadline_for(monitor, fault, hold)
+                // Nobody knows of its outage, so that must not delay a page for long.
+                fault.deadline_after_blip(cause.outages.last()?)
             };
             Some((deadline?, cause))
         });
@@ -295,7 +209,10 @@ impl Review<'_> {
             }
             return Ok(is_too_low);
         }
-        if is_probe && !cause.has_reported_since(since) {
+        // One failed check may be a lost packet.
+        let failure = cause.outages.last().filter(|_| cause.is_failing());
+        let confirmed_at = failure.map_or(since, |outage| outage.start + CONFIRMATION_TIME);
+        if is_probe && !cause.has_reported_since(since.max(confirmed_at)) {
             self.request_check(&cause.monitor);
             return Ok(true);
         }
@@ -326,6 +243,11 @@ impl Review<'_> {
         };
         Ok(!cause.has_reported_since(suspected_at)
             && deadline.is_some_and(|at| at < since + MAX_WAIT))
+    }
+
+    fn pages_nobody(&self, channel: &str, priority: u8) -> bool {
+        let coverage = Coverage::new(self.table, self.access);
+        coverage.paged(channel, priority, self.now).is_empty()
     }
 
     pub(super) fn is_silenced(&self, channel: &str) -> bool {
