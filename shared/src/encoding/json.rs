@@ -25,6 +25,9 @@ pub struct ParseError<'a> {
     pub id: Option<&'a str>,
 }
 
+// A command can have all its arguments, besides `op` and `id`.
+const _: () = assert!(MAX_ARGS + 2 <= MAX_COMMAND_KEYS);
+
 /// Parses a command object.
 pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let mut members = [("", ""); MAX_COMMAND_KEYS];

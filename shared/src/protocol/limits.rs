@@ -12,7 +12,7 @@ use std::time::Duration;
 /// connection.
 pub const MAX_JSON_DEPTH: usize = 32;
 /// Maximum number of keys in a command object (`bad-json`).
-pub const MAX_COMMAND_KEYS: usize = 16;
+pub const MAX_COMMAND_KEYS: usize = 32;
 /// Maximum size of a command's raw `id` (`bad-argument`). A quoted UUID takes 38 bytes.
 pub const MAX_ID_BYTES: usize = 256;
 /// Maximum length of a client name (`bad-name`).

@@ -1,5 +1,6 @@
 //! Monitors that need others.
 
+use super::wills;
 use crate::fixture::{Fixture, NOTHING, Webhook, text};
 use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::environment::receiver::Response;
@@ -22,6 +23,8 @@ simulate!(
     one_lost_check_neither_pages_nor_hides,
     link_that_stutters_before_it_dies_pages_once,
     outage_of_which_nobody_was_told_excuses_no_run,
+    silenced_cause_holds_only_if_it_has_paged,
+    wills_are_held_like_silence,
     warning_is_no_cause,
     chain_pages_its_root,
     bridge_holds_silence_but_no_bad_reading,
@@ -101,10 +104,15 @@ fn dependent_that_still_fails_pages_after_its_time(world: &World) {
 
     // Neither is due for a check, so their last ones must not decide.
     respond(&["router", "a"], Response::OK);
+    Receiver.respond("b", Response::Status(502));
     world.advance(150 * SECOND);
     assert_eq!(events(&f, &hook), ["alert.resolved router"]);
     world.advance(2 * MINUTE);
-    assert_eq!(events(&f, &hook), ["alert.opened b"]);
+    let page = format!(
+        "alert.opened The answer has status 502\n{}",
+        Receiver.url("b")
+    );
+    assert_eq!(f.pages(&hook), [page]);
     assert_eq!(f.monitor_state("a"), "up");
 }
 
@@ -160,7 +168,6 @@ fn cause_pages_at_the_highest_priority_that_it_holds(world: &World) {
 fn cause_that_tells_nobody_holds_nothing(world: &World) {
     let (mut f, hook) = network(world, "every=10s for=0s", "every=10s for=0s");
     for (change, undo, warning) in [
-        ("silence router 1h", "silence router off", "2 monitors"),
         (
             "policy set hook channels=a,b",
             "policy set hook channels=>",
@@ -270,7 +277,7 @@ fn rare_job_waits_a_day_at_most(world: &World) {
     Receiver.take(&hook.path);
     f.reading(world, "nas", "online");
     let title = f.next(&hook).json()["headers"]["title"].clone();
-    assert!(text(&title).ends_with("but 1 monitor that needs it has yet to recover"));
+    assert!(text(&title).ends_with("but report has yet to recover"));
 
     world.fast_forward(25 * HOUR);
     assert_eq!(f.unresolved(), NOTHING);
@@ -316,6 +323,41 @@ fn outage_of_which_nobody_was_told_excuses_no_run(world: &World) {
     f.reading(world, "nas", "online");
     world.advance(8 * MINUTE);
     assert_eq!(f.unresolved(), ["job heartbeat"]);
+}
+
+fn silenced_cause_holds_only_if_it_has_paged(world: &World) {
+    let (mut f, hook) = network(world, "", "");
+    respond(&["router", "a", "b"], Response::Refuse);
+    world.advance(4 * MINUTE);
+    let reply = f.run("silence router 1h");
+    assert!(reply["warnings"].to_string().contains("2 monitors"));
+    world.advance(4 * MINUTE);
+    respond(&["router", "a", "b"], Response::OK);
+    world.advance(4 * MINUTE);
+    let told = ["alert.opened router", "alert.resolved router"];
+    assert_eq!(events(&f, &hook), told);
+
+    respond(&["router", "a", "b"], Response::Refuse);
+    world.advance(4 * MINUTE);
+    assert_eq!(events(&f, &hook), ["alert.opened a", "alert.opened b"]);
+}
+
+fn wills_are_held_like_silence(world: &World) {
+    let (mut f, hook) = network(world, "", "");
+    f.run(r#"monitor add plug/+ expect="== online" needs=router"#);
+    let plugs = ["plug/lamp", "plug/dead"].map(|topic| wills::connect(&f.hub, topic));
+    world.advance(20 * SECOND);
+    Receiver.respond("router", Response::Refuse);
+    drop(plugs);
+    world.advance(5 * MINUTE);
+    assert_eq!(events(&f, &hook), ["alert.opened router"]);
+
+    Receiver.respond("router", Response::OK);
+    world.advance(MINUTE);
+    f.reading(world, "plug/lamp", "online");
+    world.advance(3 * MINUTE);
+    let told = ["alert.opened plug.dead", "alert.resolved router"];
+    assert_eq!(events(&f, &hook), told);
 }
 
 fn warning_is_no_cause(world: &World) {

@@ -8,6 +8,7 @@ use serde_json::Value;
 simulate!(
     what_has_ended_is_told_once,
     site_that_is_still_down_pages,
+    site_that_is_back_when_its_silence_ends_pages_nobody,
     route_to_a_program_gets_every_event,
 );
 
@@ -72,6 +73,21 @@ fn site_that_is_still_down_pages(world: &World) {
     assert_eq!([&page["type"], &page["channel"]], ["alert.opened", "s1"]);
     assert_eq!(summary["type"], "alert.resolved");
     assert_eq!(summary["more"], 4);
+}
+
+fn site_that_is_back_when_its_silence_ends_pages_nobody(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.pager(">", "hook", "");
+    f.run("silence > 330s");
+    for site in ["back", "dead"] {
+        Receiver.respond(site, Response::Refuse);
+        f.run(&format!("monitor add {site} probe={}", Receiver.url(site)));
+    }
+    world.advance(320 * SECOND);
+    Receiver.respond("back", Response::OK);
+    world.advance(3 * MINUTE);
+    let pages = f.pages(&hook);
+    assert!(pages.len() == 1 && pages[0].ends_with("/dead"), "{pages:?}");
 }
 
 fn route_to_a_program_gets_every_event(world: &World) {

@@ -12,7 +12,7 @@ simulate!(
 );
 
 /// Connects a device whose will is not `online`. It stays connected while the result lives.
-fn connect(hub: &Hub, topic: &'static str) -> Mqtt {
+pub(super) fn connect(hub: &Hub, topic: &'static str) -> Mqtt {
     let device = Connect {
         id: topic,
         will: Some((topic, 0)),

@@ -13,6 +13,7 @@ use hubbub_shared::protocol::delivery::{
 };
 use hubbub_shared::{Timestamp, clock};
 use hubbub_simulation::Receiver;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,6 +29,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Watch {
     /// All its alerts.
     alerts: Vec<AlertInfo>,
+    /// The ids of those that have been open while it was not silenced, and so may have paged.
+    paged_alerts: BTreeSet<u64>,
     /// The last time at which it is known to need no alert.
     excused_until: Timestamp,
     /// The last time at which it may wait for evidence.
@@ -57,6 +60,7 @@ impl Watch {
     pub(super) fn new() -> Watch {
         Watch {
             alerts: Vec::new(),
+            paged_alerts: BTreeSet::new(),
             excused_until: clock::timestamp(),
             waits_until: Timestamp::EPOCH,
             covered_until: Timestamp::EPOCH,
@@ -88,8 +92,10 @@ fn cover(cause: &Monitor, alert: &AlertInfo, dependent: &Monitor) -> Option<Cove
     match alert.paging {
         _ if dependent.is_silenced() => Some(Cover::Muted),
         _ if alert.priority < dependent.priority => None,
-        _ if cause.is_silenced() => None,
         _ if alert.state == AlertState::Acked => Some(Cover::Acknowledged),
+        _ if cause.is_silenced() => {
+            (cause.watch.paged_alerts.contains(&alert.id)).then_some(Cover::Paging)
+        }
         Some(PagingStatus::Active) => Some(Cover::Paging),
         _ => (!dependent.is_staffed).then_some(Cover::Reported),
     }
@@ -118,6 +124,11 @@ impl Week<'_> {
             assert!(info.held_by.is_none() || info.state == MonitorState::Down);
             let own = alerts.iter().filter(|alert| alert.channel == info.channel);
             let earlier = std::mem::replace(&mut monitor.watch.alerts, own.cloned().collect());
+            let silenced_since = monitor.silenced_since.filter(|_| monitor.is_silenced());
+            let is_heard =
+                |alert: &&AlertInfo| silenced_since.is_none_or(|at| alert.opened_at < at);
+            let heard = monitor.watch.alerts.iter().filter(is_heard);
+            (monitor.watch.paged_alerts).extend(heard.map(|alert| alert.id));
 
             self.check_pages_once(index, &earlier);
             self.update_excuses(index, info.held_by.is_some());

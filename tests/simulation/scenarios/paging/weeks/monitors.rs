@@ -57,6 +57,8 @@ pub(super) struct Monitor {
     /// Whether its policy reaches anybody.
     pub is_staffed: bool,
     pub silenced_until: Timestamp,
+    /// When the latest silence began, unless it has only extended another.
+    pub silenced_since: Option<Timestamp>,
     /// Whether its latest report or check was bad.
     pub has_bad_report: bool,
     /// When it last reported well. Any reading of a device counts.
@@ -247,6 +249,7 @@ impl Week<'_> {
             causes,
             is_staffed: true,
             silenced_until: Timestamp::EPOCH,
+            silenced_since: None,
             has_bad_report: false,
             well_at: Timestamp::EPOCH,
             up_at: Timestamp::EPOCH,
@@ -277,6 +280,9 @@ impl Week<'_> {
             14..17 => {
                 let minutes = pick(&[2, 10]);
                 self.run(&format!("silence {PREFIX}.{index} {minutes}m"));
+                if !self.monitors[index].is_silenced() {
+                    self.monitors[index].silenced_since = Some(clock::timestamp());
+                }
                 self.monitors[index].silenced_until = clock::timestamp() + minutes * MINUTE;
             }
             17 => self.set_staffed(index, !self.monitors[index].is_staffed),
@@ -311,6 +317,9 @@ impl Week<'_> {
         self.monitors[index].is_staffed = is_staffed;
         for monitor in &mut self.monitors {
             monitor.watch.holding_alert = None;
+        }
+        if !is_staffed {
+            self.reasons.insert(("coverage-gaps", 4), clock::now());
         }
         let channel = &self.monitors[index].channel;
         let person = if is_staffed { KEEPER } else { ABSENTEE };

@@ -156,6 +156,7 @@ impl Server {
             for (payload, is_cut) in payloads {
                 let mut reading = Reading::published(payload);
                 reading.is_cut = is_cut;
+                reading.is_will = source == Source::Will;
                 let faults = readings.judge(&conditions, &reading, at);
                 last.faults = last.faults.max(faults);
             }

@@ -239,7 +239,7 @@ fn observe_fault(fault: Option<String>) -> Observation {
     Observation {
         holds: fault.is_none(),
         value: fault.unwrap_or_default(),
-        until: None,
+        ..Observation::default()
     }
 }
 

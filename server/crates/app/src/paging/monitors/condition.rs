@@ -126,6 +126,9 @@ pub(crate) struct Observation {
     /// When the value's age passes the limit, which reverses the verdict.
     #[serde(default, rename = "until_ms", skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
+    /// Whether the value is the will of an MQTT client, which has lost its connection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_will: bool,
 }
 
 /// Why a reading gives a condition no verdict.
@@ -255,6 +258,7 @@ impl Condition {
             holds,
             value: operand[..operand.floor_char_boundary(MAX_VALUE_BYTES)].to_owned(),
             until,
+            is_will: false,
         })
     }
 

@@ -9,6 +9,8 @@ use std::ops::Range;
 
 /// How long a device or a service may take to come back after its cause.
 const STARTUP_MS: i64 = 120_000;
+/// How long after an MQTT client has lost its connection its will is published, at the usual settings.
+const MAX_KEEP_ALIVE_MS: i64 = 300_000;
 /// The bounds of the time that a probe gets after its cause, besides its tolerance. Within them, it
 /// gets that a second time.
 const MIN_PROBE_STARTUP_MS: i64 = 20_000;
@@ -34,15 +36,15 @@ pub(super) enum FaultKind {
     Failed(Timestamp),
     /// A probe's checks fail. It tolerates that for this many milliseconds.
     Probed(i64),
-    /// A device's last value has grown too old, after this many milliseconds.
-    Aged(i64),
+    /// A device is out of reach. It may need this many milliseconds to show that it is back.
+    Lost(i64),
 }
 
 impl Fault {
     /// Returns `true` if a failure that has ended `at` this time may still have caused the fault.
     pub(super) fn began_by(&self, at: Timestamp) -> bool {
         match self.kind {
-            FaultKind::Probed(_) | FaultKind::Aged(_) => self.well_at < at,
+            FaultKind::Probed(_) | FaultKind::Lost(_) => self.well_at < at,
             FaultKind::Missed(due_at) => due_at <= at.add_ms(STARTUP_MS),
             FaultKind::Failed(failed_at) => failed_at <= at,
         }
@@ -57,29 +59,40 @@ impl Fault {
 impl Monitor {
     /// Returns the rules that may be held, and whose alerts are not open.
     fn holdable_rules(&self) -> impl Iterator<Item = (&Rule, &RuleState)> {
-        let rules = self.active_rules().filter(|(rule, _)| rule.may_be_held());
-        rules.filter_map(|(rule, state)| Some((rule, state.filter(|state| !state.is_open)?)))
+        self.active_rules().filter_map(|(rule, state)| {
+            let state = state.filter(|state| !state.is_open && rule.may_be_held(state))?;
+            Some((rule, state))
+        })
     }
 
     /// Returns the most urgent fault that would open an alert `now`, unless it were held.
     pub(super) fn holdable_fault(&self, now: Timestamp) -> Option<Fault> {
         let state = &self.state;
         let well_at = state.well_at().unwrap_or(Timestamp::EPOCH);
-        let fault = |kind, priority, is_over| Fault {
+        let fault = |kind, priority, well_at: Option<Timestamp>| Fault {
             kind,
             priority,
-            well_at: if is_over { Timestamp::EPOCH } else { well_at },
+            well_at: well_at.unwrap_or(Timestamp::EPOCH),
         };
 
         let mut faults = Vec::new();
         for (rule, rule_state) in self.holdable_rules() {
             if rule_state.opens_at(rule).is_some_and(|at| at <= now) {
-                let kind = if rule.is_probed() {
-                    FaultKind::Probed(rule.for_ms())
+                let is_over = rule_state.fault().is_none();
+                let (kind, well_at) = if rule.is_probed() {
+                    (FaultKind::Probed(rule.for_ms()), well_at)
+                } else if rule_state.has_will() {
+                    // Until shortly before its will, the device has kept its connection alive.
+                    let connected_at = rule_state.since.sub_ms(MAX_KEEP_ALIVE_MS);
+                    (
+                        FaultKind::Lost(rule.for_ms() + STARTUP_MS),
+                        well_at.max(connected_at),
+                    )
                 } else {
-                    FaultKind::Aged(rule_state.since.ms_since(well_at) + rule.for_ms())
+                    let age_ms = rule_state.since.ms_since(well_at);
+                    (FaultKind::Lost(age_ms + rule.for_ms()), well_at)
                 };
-                faults.push(fault(kind, rule.priority, rule_state.fault().is_none()));
+                faults.push(fault(kind, rule.priority, (!is_over).then_some(well_at)));
             }
         }
         // A probe that makes no checks is the hub's own fault.
@@ -87,10 +100,14 @@ impl Monitor {
             let priority = self.definition.priority;
             faults.push(if state.failure.is_some() {
                 let failed_at = runs::last_result_at(state).unwrap_or(now);
-                fault(FaultKind::Failed(failed_at), priority, state.is_passing)
+                fault(
+                    FaultKind::Failed(failed_at),
+                    priority,
+                    (!state.is_passing).then_some(well_at),
+                )
             } else {
                 let due_at = state::expected_at(state).unwrap_or(now);
-                fault(FaultKind::Missed(due_at), priority, false)
+                fault(FaultKind::Missed(due_at), priority, Some(well_at))
             });
         }
         faults.into_iter().max_by_key(|fault| fault.priority)
@@ -98,21 +115,26 @@ impl Monitor {
 
     /// Returns the highest priority of the faults that may be held, including tolerated ones.
     pub(super) fn endangered_priority(&self, now: Timestamp) -> Option<u8> {
-        let probed = self.holdable_rules().filter(|(rule, _)| rule.is_probed());
-        let tolerated = probed.filter_map(|(rule, state)| state.fault().map(|_| rule.priority));
+        let tolerated = self
+            .holdable_rules()
+            .filter_map(|(rule, state)| state.fault().map(|_| rule.priority));
         let due = self.holdable_fault(now).map(|fault| fault.priority);
         tolerated.chain(due).max()
     }
 
-    /// Forgets the held faults that have ended, so that they never open an alert.
+    /// Forgets the held faults that have ended, so that they never open an alert. The others will
+    /// describe their latest value, and not what was wrong while their cause failed.
     pub(super) fn forgive(&mut self) {
         let state = &mut self.state;
-        for rule in self.rules.iter().filter(|rule| rule.may_be_held()) {
+        for rule in &self.rules {
             if let Some(rule_state) = state.verdicts.rules.get_mut(rule.key())
-                && rule_state.fault().is_none()
-                && rule_state.unreported.take().is_some()
+                && rule_state.unreported.is_some()
+                && rule.may_be_held(rule_state)
             {
-                rule_state.bad_ms = 0;
+                rule_state.unreported = rule_state.fault().cloned();
+                if rule_state.unreported.is_none() {
+                    rule_state.bad_ms = 0;
+                }
             }
         }
         if state.is_passing {
@@ -146,7 +168,7 @@ impl Monitor {
         let (first, further) = outages[outages.iter().position(explains)?..].split_first()?;
         let needed_ms = match fault.kind {
             FaultKind::Probed(ms) => ms + ms.clamp(MIN_PROBE_STARTUP_MS, MAX_PROBE_STARTUP_MS),
-            FaultKind::Aged(ms) => ms,
+            FaultKind::Lost(ms) => ms,
             FaultKind::Missed(_) | FaultKind::Failed(_) => {
                 state::deadline_after(&self.state, first.end)?.ms_since(first.end)
             }

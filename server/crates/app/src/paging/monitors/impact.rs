@@ -7,8 +7,9 @@ use crate::context::SqlResult;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::names::Pattern;
 
-/// The number of dependents that an alert names.
+/// The number of dependents that an alert names in its text, and in its title.
 const MAX_NAMED: usize = 10;
+const MAX_NAMED_IN_TITLE: usize = 2;
 
 /// The effect of a monitor's failure on its dependents.
 pub(super) struct Impact {
@@ -42,24 +43,28 @@ pub(super) fn assess(review: &mut Review<'_>, channel: &str) -> SqlResult<Option
     let is_held = |dependent: &&Monitor| {
         dependent.state.held_by() == Some(channel) && history::is_up(dependent, now) == Some(false)
     };
-    let reservation = match dependents.iter().filter(is_held).count() {
-        0 => None,
-        1 => Some("but 1 monitor that needs it has yet to recover".to_owned()),
-        count => Some(format!(
-            "but {count} monitors that need it have yet to recover"
-        )),
-    };
-
-    let public = names.iter().filter(|name| !review.access.is_private(name));
-    let named = Vec::from_iter(public.take(MAX_NAMED).map(|name| texts::name(name)));
-    let list = match names.len() - named.len() {
-        0 => named.join(", "),
-        count if named.is_empty() => pluralize(count, "other monitor"),
-        count => format!("{} and {count} more", named.join(", ")),
-    };
+    let held = dependents.iter().filter(is_held);
+    let held = Vec::from_iter(held.map(|it| &it.definition.channel));
+    let reservation = (!held.is_empty()).then(|| {
+        let verb = if held.len() == 1 { "has" } else { "have" };
+        let names = list(review, &held, MAX_NAMED_IN_TITLE);
+        format!("but {names} {verb} yet to recover")
+    });
+    let affected = list(review, &Vec::from_iter(&names), MAX_NAMED);
     Ok(Some(Impact {
-        sentence: format!("This affects {list}"),
+        sentence: format!("This affects {affected}"),
         priority: priorities.max().unwrap_or(0),
         reservation,
     }))
+}
+
+/// Names up to `limit` of the `channels` that are not private, and counts the others.
+fn list(review: &Review<'_>, channels: &[&String], limit: usize) -> String {
+    let public = channels.iter().filter(|it| !review.access.is_private(it));
+    let named = Vec::from_iter(public.take(limit).map(|it| texts::name(it)));
+    match channels.len() - named.len() {
+        0 => named.join(", "),
+        count if named.is_empty() => pluralize(count, "other monitor"),
+        count => format!("{} and {count} more", named.join(", ")),
+    }
 }

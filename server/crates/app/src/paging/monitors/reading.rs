@@ -17,6 +17,8 @@ pub(crate) struct Reading<'a> {
     text: Cow<'a, str>,
     /// Whether `text` is only the start of the reading.
     pub(super) is_cut: bool,
+    /// Whether it is the will of an MQTT client.
+    pub(super) is_will: bool,
     /// Whether the reading is short enough to be searched for fields.
     has_fields: bool,
 }
@@ -27,6 +29,7 @@ impl<'a> Reading<'a> {
         Reading {
             text: text.into(),
             is_cut: false,
+            is_will: false,
             has_fields: true,
         }
     }
@@ -40,6 +43,7 @@ impl<'a> Reading<'a> {
         Reading {
             has_fields: text.len() <= MAX_READING_JSON_BYTES,
             is_cut: false,
+            is_will: false,
             text,
         }
     }

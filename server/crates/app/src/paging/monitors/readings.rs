@@ -76,7 +76,8 @@ impl Readings {
         let mut faults = 0;
         for condition in conditions {
             match condition.judge(reading, now) {
-                Ok(observation) => {
+                Ok(mut observation) => {
+                    observation.is_will = reading.is_will;
                     faults += usize::from(!observation.holds);
                     self.observe(&condition.key, observation, at);
                 }

@@ -103,7 +103,9 @@ pub(crate) fn messages(
                 hlc: envelope.id.hlc,
             };
             let mut readings = Readings::default();
-            readings.judge(&conditions, &Reading::published(item.payload), at);
+            let mut reading = Reading::published(item.payload);
+            reading.is_will = source == Source::Will;
+            readings.judge(&conditions, &reading, at);
             readings.alive_at = (source != Source::Will).then_some(at.instant);
             let report = change.judge(&patterns, &readings, now, |_| now);
             // The row is written anyway, so it can also tell which rules an earlier reading that is

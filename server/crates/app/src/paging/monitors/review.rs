@@ -14,7 +14,6 @@ use super::patterns::PatternMonitors;
 use super::{db, needs, state};
 use crate::context::SqlResult;
 use crate::paging::alerts;
-use crate::paging::alerts::db::Alert;
 use crate::paging::delivery::{DeliveryTable, Wakeups};
 use crate::paging::hub_message::HubMessage;
 use crate::paging::oncall::coverage::Coverage;
@@ -92,9 +91,7 @@ impl Review<'_> {
         hold: &mut Hold,
     ) -> bool {
         let channel = &monitor.definition.channel;
-        let covers = |cause: &&Cause| {
-            (cause.open_alert()).is_some_and(|alert| self.stands_in(alert, channel, fault.priority))
-        };
+        let covers = |cause: &&Cause| self.stands_in(cause, channel, fault.priority);
         let Some(cause) = causes.iter().find(covers) else {
             return false;
         };
@@ -107,12 +104,19 @@ impl Review<'_> {
 
     /// Returns `true` if nobody misses an alert of this `channel` and `priority`, given that of its
     /// cause.
-    fn stands_in(&self, alert: &Alert, channel: &str, priority: u8) -> bool {
+    fn stands_in(&self, cause: &Cause, channel: &str, priority: u8) -> bool {
+        let Some(alert) = cause.open_alert() else {
+            return false;
+        };
         if self.is_silenced(channel) {
             return true;
         }
-        if alert.priority < priority || self.is_silenced(&alert.channel) {
+        if alert.priority < priority {
             return false;
+        }
+        // Whoever silences an alert that has paged knows what it affects.
+        if self.is_silenced(&alert.channel) {
+            return cause.was_heard;
         }
         match alert.paging {
             // It is acknowledged.
@@ -239,7 +243,7 @@ impl Review<'_> {
         let suspected_at = match fault.kind {
             FaultKind::Missed(at) | FaultKind::Failed(at) => at,
             FaultKind::Probed(ms) => since.sub_ms(ms),
-            FaultKind::Aged(_) => since,
+            FaultKind::Lost(_) => since,
         };
         Ok(!cause.has_reported_since(suspected_at)
             && deadline.is_some_and(|at| at < since + MAX_WAIT))

@@ -106,12 +106,13 @@ impl Rule {
         self.check_lifetime_ms.is_some()
     }
 
-    /// Returns `true` if the failure of another monitor can explain a fault. A device that sends a bad
-    /// value is within reach, but its last value grows old when it is not.
-    pub(crate) fn may_be_held(&self) -> bool {
+    /// Returns `true` if the failure of another monitor can explain the fault in `state`. A device that
+    /// sends a bad value is within reach. When it is not, its will is published, and its last value
+    /// grows old.
+    pub(crate) fn may_be_held(&self, state: &RuleState) -> bool {
         match &self.subject {
             RuleSubject::Condition(condition) => {
-                self.is_probed() || condition.function == Some(Function::Age)
+                self.is_probed() || condition.function == Some(Function::Age) || state.has_will()
             }
             RuleSubject::Probe => true,
             RuleSubject::Certificate => false,
@@ -177,6 +178,12 @@ impl RuleState {
     /// Returns the current fault, if the verdict is one.
     pub(crate) fn fault(&self) -> Option<&Observation> {
         self.verdict.as_ref().filter(|verdict| !verdict.holds)
+    }
+
+    /// Returns `true` if the current fault, or else the unreported one, is a will.
+    pub(crate) fn has_will(&self) -> bool {
+        let fault = self.fault().or(self.unreported.as_ref());
+        fault.is_some_and(|fault| fault.is_will)
     }
 
     /// Applies a span that lasted for `period` on the database's clock.

@@ -254,7 +254,7 @@ pub(super) fn next_rule_step(monitor: &Monitor) -> Option<(Timestamp, Step)> {
             return Some((Timestamp::EPOCH, Step::Retire(key.clone())));
         };
         if let Some(mut at) = state.opens_at(rule) {
-            if rule.may_be_held() && !state.is_open {
+            if rule.may_be_held(state) && !state.is_open {
                 at = at.max(monitor.state.held_until());
             }
             steps.push((at, Step::OpenRule(key.clone())));

@@ -208,7 +208,9 @@ async fn handle_orphans(server: &Server, linked: Vec<String>, may_judge: bool) -
                 let definitions = cache.get(&channel);
                 let conditions = definitions.conditions(&channel);
                 let readings = by_channel.entry(channel.clone()).or_default();
-                readings.judge(&conditions, &Reading::new(&payload), Arrival::now());
+                let mut reading = Reading::new(&payload);
+                reading.is_will = true;
+                readings.judge(&conditions, &reading, Arrival::now());
             }
             record::readings(sql, &cache, &delivery.liveness, &by_channel, &mut wakeups)?;
         }

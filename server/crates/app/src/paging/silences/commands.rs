@@ -329,7 +329,7 @@ fn reply(call: &OwnedCall, change: &Change) -> Reply {
     }
     if change.exposed_dependents > 0 {
         let monitors = pluralize(change.exposed_dependents, "monitor");
-        let message = format!("this does not hold the pages of {monitors} with a need for it");
+        let message = format!("if it fails during the silence, {monitors} behind it can page");
         let hint = "for maintenance, silence those too";
         warnings.push(WarningCode::Remains.saying(message).with_hint(hint));
     }

@@ -457,7 +457,11 @@ fn await_checks(
         return Ok(must_wait.then_some(COLLECTION_POLL));
     }
     let is_probed = notice.reason.is_page() && alert.is_unresolved() && alert.has_monitor_header();
-    if !is_probed || !destination.has_delayed(*sql, job)? {
+    // A silence or quiet hours delay even the creation of the first page.
+    let is_late = notice.reason == DeliveryReason::Opened
+        && job.created_at.since(alert.opened_at) > RECHECK_INTERVAL
+        && !destination.keeps_record();
+    if !is_probed || !is_late && !destination.has_delayed(*sql, job)? {
         return Ok(None);
     }
     recheck::delay(*sql, alert, notice.record, *now, wakeups)
