@@ -192,7 +192,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 113"),
         None => ("PRAGMA user_version", "PRAGMA user_version = 113"),
     };
-    assert_eq!(storage.sql(select), ["117"], "undo the new migration below");
+    assert_eq!(storage.sql(select), ["119"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();
@@ -207,6 +207,11 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("publish orders before").ok();
 
     for undo in [
+        "ALTER TABLE alert_delivery DROP COLUMN recheck_ms",
+        "DROP TABLE past_silence",
+        "DROP TABLE monitor_need",
+        "DROP TABLE monitor_change",
+        "DROP INDEX message_keyed",
         "ALTER TABLE alert DROP COLUMN question",
         "DROP TABLE monitor_will",
         "DROP TABLE quota_use",
