@@ -94,7 +94,7 @@ pub(super) fn everything(world: &World) -> String {
         world.advance(3 * SECOND);
     }
     added_in_0_5(&mut f);
-    f.run(r#"monitor add lab.plug expect="== online""#);
+    f.run(r#"monitor add lab.plug expect="== online" needs=home/door public=Plug"#);
     let plug = Connect {
         token: &token,
         will: Some(("lab/plug", 0)),

@@ -129,7 +129,7 @@ enum Context<'a> {
     Counted(MessageId, &'a str),
 }
 
-/// What has become of a destination's waiting page when its alert is no longer open.
+/// The outcome of [`Pager::withdraw_page`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Withdrawal {
     /// There was none, or it is canceled.

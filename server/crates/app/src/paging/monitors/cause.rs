@@ -1,4 +1,4 @@
-//! What a monitor that a dependent needs has to do with the dependent's fault.
+//! The alerts and outages of a cause, as far as they may explain a dependent's fault.
 
 use super::history;
 use super::hold::{Fault, FaultKind};

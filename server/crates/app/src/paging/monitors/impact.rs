@@ -1,4 +1,4 @@
-//! What the alert of a cause says about its dependents.
+//! Describes the dependents of a cause in its alert.
 
 use super::monitor::Monitor;
 use super::review::Review;
