@@ -5,7 +5,7 @@
 
 use crate::cluster::NAMES;
 use crate::hub::{self, Builder, Hub};
-use crate::prerequisite;
+use crate::{prerequisite, wait};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::File;
 use std::net::TcpListener;
@@ -46,8 +46,8 @@ fn enter(namespace: &File) -> std::io::Result<()> {
     )?)
 }
 
-/// Runs a command line. The error contains its standard error.
-fn run(line: &str) -> Result<(), String> {
+/// Runs a command line and returns its output. The error contains its standard error.
+fn run(line: &str) -> Result<String, String> {
     let mut words = line.split_whitespace();
     let mut command = prerequisite::program(words.next().unwrap_or_default());
     let output = command
@@ -55,13 +55,30 @@ fn run(line: &str) -> Result<(), String> {
         .output()
         .map_err(|e| format!("{line}: {e}"))?;
     if output.status.success() {
-        Ok(())
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     } else {
         Err(format!(
             "{line}: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         ))
     }
+}
+
+/// Brings an interface up. A link-local address would become usable a second or two later, and
+/// Chromium would then abort its requests.
+fn set_up_without_ipv6(interface: &str) -> Result<(), String> {
+    // This fails if the kernel has no IPv6.
+    let _ = run(&format!("ip link set {interface} addrgenmode none"));
+    run(&format!("ip link set {interface} up")).map(drop)
+}
+
+/// Waits until the kernel has announced an interface's carrier, which can take a second. Chromium
+/// takes that for a change of network, too.
+fn wait_for_carrier(interface: &str) {
+    wait::until(&format!("the carrier of {interface}"), || {
+        let link = run(&format!("ip link show {interface}")).ok()?;
+        link.contains("state UP").then_some(())
+    });
 }
 
 impl Network {
@@ -97,21 +114,25 @@ impl Network {
         run("ip link set lo up")?;
         run(&format!("ip link add {BRIDGE} type bridge"))?;
         run(&format!("ip addr add {SUBNET}.1/24 dev {BRIDGE}"))?;
-        run(&format!("ip link set {BRIDGE} up"))?;
+        set_up_without_ipv6(BRIDGE)?;
         for (index, (namespace, addr)) in self.namespaces.iter().zip(&self.addrs).enumerate() {
             run(&format!("ip netns add {namespace}"))?;
             run(&format!(
                 "ip link add veth{index} type veth peer name eth0 netns {namespace}"
             ))?;
-            run(&format!("ip link set veth{index} master {BRIDGE} up"))?;
+            run(&format!("ip link set veth{index} master {BRIDGE}"))?;
+            set_up_without_ipv6(&format!("veth{index}"))?;
             run(&format!("ip -n {namespace} addr add {addr}/24 dev eth0"))?;
             run(&format!("ip -n {namespace} link set eth0 up"))?;
             run(&format!("ip -n {namespace} link set lo up"))?;
         }
-        run(&format!(
-            "ip netns exec {} nft list ruleset",
-            self.namespaces[0]
-        ))
+        for index in 0..self.namespaces.len() {
+            wait_for_carrier(&format!("veth{index}"));
+        }
+        wait_for_carrier(BRIDGE);
+
+        let first = &self.namespaces[0];
+        run(&format!("ip netns exec {first} nft list ruleset")).map(drop)
     }
 
     /// Gives the creating thread's namespace an address that counts as public, and returns it.
