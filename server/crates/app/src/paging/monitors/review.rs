@@ -54,8 +54,10 @@ impl Review<'_> {
         if hold.cause.is_some() {
             monitor.forgive();
         }
-        let fault = monitor.holdable_fault(self.now);
-        let Some(fault) = fault.filter(|_| !monitor.needs.is_empty()) else {
+        if monitor.needs.is_empty() {
+            return Ok(());
+        }
+        let Some(fault) = monitor.holdable_fault(self.now) else {
             return Ok(());
         };
 
