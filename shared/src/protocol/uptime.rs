@@ -38,6 +38,38 @@ fn is_zero(seconds: &u64) -> bool {
     *seconds == 0
 }
 
+/// How an [`UptimeBar`] is drawn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BarKind {
+    /// It was down for at least 1/24 of its time up or down, such as an hour of a day.
+    LongFailure,
+    /// It was down for less than that.
+    ShortFailure,
+    /// It was silenced for some time, and never down.
+    Maintenance,
+    /// It was only up.
+    Up,
+    /// Its state was never known.
+    NoData,
+}
+
+impl UptimeBar {
+    /// Returns the first kind that applies.
+    pub fn kind(&self) -> BarKind {
+        if self.down_s > 0 && 24 * self.down_s >= self.up_s + self.down_s {
+            BarKind::LongFailure
+        } else if self.down_s > 0 {
+            BarKind::ShortFailure
+        } else if self.maintenance_s > 0 {
+            BarKind::Maintenance
+        } else if self.up_s > 0 {
+            BarKind::Up
+        } else {
+            BarKind::NoData
+        }
+    }
+}
+
 /// What the public status page shows.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct StatusPage {

@@ -11,7 +11,7 @@ use hubbub_console::table::{Table, key_values, or_dash};
 use hubbub_shared::duration::format_seconds;
 use hubbub_shared::encoding::text::delivery::format_millis;
 use hubbub_shared::encoding::text::pluralize;
-use hubbub_shared::protocol::uptime::UptimeBar;
+use hubbub_shared::protocol::uptime::{BarKind, UptimeBar};
 use std::collections::{HashMap, HashSet};
 use std::io::IsTerminal;
 
@@ -178,18 +178,13 @@ fn bars(monitor: &MonitorInfo, style: Style) -> String {
     uptime.bars.iter().map(|bar| cell(bar, style)).collect()
 }
 
-/// Draws a bar by the rule of the status page: a failure is long from 1/24 of the time.
 fn cell(bar: &UptimeBar, style: Style) -> String {
-    if bar.down_s > 0 && 24 * bar.down_s >= bar.up_s + bar.down_s {
-        style.error(LONG_FAILURE)
-    } else if bar.down_s > 0 {
-        warning(SHORT_FAILURE, style)
-    } else if bar.maintenance_s > 0 {
-        style.channel(MAINTENANCE)
-    } else if bar.up_s > 0 {
-        UP.to_owned()
-    } else {
-        style.dim(NO_DATA)
+    match bar.kind() {
+        BarKind::LongFailure => style.error(LONG_FAILURE),
+        BarKind::ShortFailure => warning(SHORT_FAILURE, style),
+        BarKind::Maintenance => style.channel(MAINTENANCE),
+        BarKind::Up => UP.to_owned(),
+        BarKind::NoData => style.dim(NO_DATA),
     }
 }
 

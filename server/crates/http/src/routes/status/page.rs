@@ -5,7 +5,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use hubbub_shared::Rfc3339;
 use hubbub_shared::encoding::escape::escape_html;
 use hubbub_shared::encoding::text::approximate_duration;
-use hubbub_shared::protocol::uptime::{PublicMonitor, PublicState, StatusPage, UptimeBar};
+use hubbub_shared::protocol::uptime::{BarKind, PublicMonitor, PublicState, StatusPage, UptimeBar};
 use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -79,20 +79,15 @@ fn row(monitor: &PublicMonitor) -> String {
 
 fn bar(bar: &UptimeBar) -> String {
     let time = |seconds| approximate_duration(Duration::from_secs(seconds));
-    let (class, title) = if bar.down_s > 0 {
-        // An hour of a day is more than a hiccup.
-        let is_long = 24 * bar.down_s >= bar.up_s + bar.down_s;
-        let class = if is_long { "bad" } else { "partial" };
-        (class, format!("Failed for {}", time(bar.down_s)))
-    } else if bar.maintenance_s > 0 {
-        (
+    let (class, title) = match bar.kind() {
+        BarKind::LongFailure => ("bad", format!("Failed for {}", time(bar.down_s))),
+        BarKind::ShortFailure => ("partial", format!("Failed for {}", time(bar.down_s))),
+        BarKind::Maintenance => (
             "planned",
             format!("Maintenance for {}", time(bar.maintenance_s)),
-        )
-    } else if bar.up_s > 0 {
-        ("good", "No failure".to_owned())
-    } else {
-        ("none", "No data".to_owned())
+        ),
+        BarKind::Up => ("good", "No failure".to_owned()),
+        BarKind::NoData => ("none", "No data".to_owned()),
     };
     format!("<i class=\"{class}\" title=\"{title}\"></i>")
 }
