@@ -1,4 +1,4 @@
-//! Decides whether the failure of a monitor that another [needs](super::needs) holds its alert.
+//! Decides whether the failure of a monitor that another [needs] holds its alert.
 //!
 //! A held alert is not opened, so that it notifies nobody in any way. The decision is made anew
 //! whenever the dependent's timer fires. It holds the alert, in this order:
