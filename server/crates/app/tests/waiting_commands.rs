@@ -18,7 +18,7 @@ use hubbub_shared::protocol::access::Access;
 use hubbub_shared::protocol::command::{Command, CommandSpec, Value};
 use hubbub_shared::protocol::delivery::AlertReply;
 use hubbub_shared::{Code, ProtocolError, clock};
-use hubbub_store::{Sqlite, Transaction, queue};
+use hubbub_store::{Reader, Sqlite, Transaction, queue};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -77,6 +77,16 @@ impl Fixture {
             Ok(())
         });
         (guard, read)
+    }
+
+    /// Blocks the scans of a tenant until the result is dropped.
+    fn block_scans(&self, tenant: u64) -> impl Sized + use<> {
+        let (guard, wait) = gate();
+        let scan = self.server.store.scan(tenant, move |_| {
+            wait();
+            Ok(())
+        });
+        (guard, scan)
     }
 
     /// Blocks the database's writer thread until the result is dropped.
@@ -162,7 +172,8 @@ impl Fixture {
 /// command's error.
 fn revoke_during(name: &str, arguments: &[(&str, &str)]) -> Option<Code> {
     let fixture = Fixture::new();
-    let busy = (fixture.block_reader(), fixture.block_writer());
+    let scans = fixture.block_scans(fixture.client.tenant().id);
+    let busy = (scans, fixture.block_reader(), fixture.block_writer());
     let outcome = fixture.start(name, arguments).unwrap();
     assert!(matches!(outcome, Outcome::Running), "{name} did not wait");
     fixture.revoke();
@@ -175,6 +186,67 @@ fn read_is_authorized_again() {
     let members = |channel| revoke_during("members", &[("channel", channel)]);
     assert_eq!(members("other"), None);
     assert_eq!(members("ops"), Some(Code::NotAllowed));
+}
+
+#[test]
+fn lists_and_previews_do_not_use_the_thread_that_pages_wait_for() {
+    let fixture = Fixture::new();
+    let _busy = fixture.block_reader();
+    for (name, arguments) in [
+        ("search", &[("text", "disk")][..]),
+        ("history", &[("channel", "ops.*"), ("limit", "5")]),
+        ("alerts", &[]),
+        ("monitors", &[]),
+        ("schedules", &[]),
+        ("report", &[]),
+        ("channels", &[]),
+    ] {
+        let outcome = fixture.start(name, arguments).unwrap();
+        assert_eq!(fixture.finish(outcome).err(), None, "{name}");
+    }
+}
+
+#[test]
+fn slow_scans_of_one_tenant_delay_nobody_else() {
+    let fixture = Fixture::new();
+    let other = fixture.client.tenant().id + 1;
+    let _busy = [other; 8].map(|tenant| fixture.block_scans(tenant));
+
+    block_on(fixture.server.store.query(other, |_| Ok(()))).unwrap();
+    let outcome = fixture.start("search", &[("text", "disk")]).unwrap();
+    fixture.finish(outcome).unwrap();
+}
+
+#[test]
+fn search_of_a_closed_client_ends_without_its_scan() {
+    let fixture = Fixture::new();
+    let _busy = fixture.block_scans(fixture.client.tenant().id);
+    let outcome = fixture.start("search", &[("text", "disk")]).unwrap();
+    assert!(matches!(outcome, Outcome::Running));
+    fixture.close(0);
+}
+
+#[test]
+fn abandoned_scan_stops_at_its_next_statement() {
+    let fixture = Fixture::new();
+    let (guard, wait) = gate();
+    let (report, reports) = mpsc::channel();
+    let scan = fixture.server.store.scan(0, move |reader| {
+        hubbub_store::snapshot(reader, |sql| {
+            report.send(hubbub_store::now(sql).is_ok()).unwrap();
+            wait();
+            report.send(hubbub_store::now(sql).is_ok()).unwrap();
+            Ok(())
+        })
+    });
+    assert!(reports.recv().unwrap());
+    drop((scan, guard));
+    assert!(!reports.recv().unwrap());
+
+    // The snapshot has ended, so the connection can begin another.
+    let next =
+        |reader: &mut dyn Reader| hubbub_store::snapshot(reader, |sql| hubbub_store::now(sql));
+    block_on(fixture.server.store.scan(0, next)).unwrap();
 }
 
 #[test]

@@ -68,13 +68,23 @@ impl<T> FairQueue<T> {
 
     /// Removes the first job of the next flow in round-robin order.
     pub fn pop(&mut self) -> Option<(EntryKey, T)> {
+        self.pop_if(|_| true)
+    }
+
+    /// Like [`FairQueue::pop`], but skips the flows that are not `eligible`.
+    pub fn pop_if(&mut self, eligible: impl Fn(Flow) -> bool) -> Option<(EntryKey, T)> {
         let after_flow = |last| (Bound::Excluded((last, u64::MAX)), Bound::Unbounded);
-        let next = self
-            .last
-            .and_then(|last| self.waiting.range(after_flow(last)).next());
-        let key = *next.or_else(|| self.waiting.first_key_value())?.0;
-        self.last = Some(key.0);
-        Some((key, self.remove(key)?))
+        let mut last = self.last;
+        for _ in 0..self.counts.len() {
+            let next = last.and_then(|last| self.waiting.range(after_flow(last)).next());
+            let key = *next.or_else(|| self.waiting.first_key_value())?.0;
+            last = Some(key.0);
+            if eligible(key.0) {
+                self.last = last;
+                return Some((key, self.remove(key)?));
+            }
+        }
+        None
     }
 
     pub fn contains(&self, key: EntryKey) -> bool {

@@ -223,7 +223,7 @@ impl Attachments {
         let skipped = offset % CHUNK_BYTES;
         let read = self
             .store
-            .query(tenant, move |sql| db::read_chunk(sql, id, offset - skipped));
+            .scan(tenant, move |sql| db::read_chunk(sql, id, offset - skipped));
         let chunk = read.await?.unwrap_or_default();
         Ok((skipped < chunk.len()).then(|| Bytes::from(chunk).slice(skipped..)))
     }

@@ -1,8 +1,9 @@
 //! Commands that wait. Each is an `async fn` that takes an [`OwnedCall`].
 //!
 //! A command runs on its connection until it first has to wait, and then in a task, which sends the
-//! reply. It runs to completion even if its client disconnects. The client's next command waits,
-//! unless the command ends with [`OwnedCall::pipelined`] or [`OwnedCall::in_background`].
+//! reply. Unless it only reads, it runs to completion even if its client disconnects. The client's
+//! next command waits, unless the command ends with [`OwnedCall::pipelined`] or
+//! [`OwnedCall::in_background`].
 //!
 //! A caller can lose its permissions while its command waits. [`OwnedCall::wait`] and the methods
 //! for the database therefore authorize it again. They check the login and the permissions in the
@@ -27,7 +28,7 @@ use hubbub_shared::clock;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::validate_channel_name;
 use hubbub_shared::protocol::access::Permission;
-use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Value};
+use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Op, Semantics, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_store::{Error, HubLock, Reader, Transaction};
@@ -398,17 +399,37 @@ impl OwnedCall {
 
     /// Reads from the database. Fails with the refusal of `work`, with `storage` or, before a commit,
     /// with `not-allowed`.
+    ///
+    /// For a search, a list or a preview, this is a [scan](hubbub_store::Store::scan), which ends when
+    /// the client is closed.
     pub(crate) async fn query<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
     ) -> Result<T> {
         let call = self.clone();
         let store = &self.server.store;
-        let read = store.query(self.tenant().id, move |sql| work(sql, &call));
+        let work = move |sql: &mut dyn Reader| work(sql, &call);
+        if self.is_scan() {
+            let scan = store.scan(self.tenant().id, work);
+            return self.wait(self.until_closed(scan)).await??;
+        }
+
+        let read = store.query(self.tenant().id, work);
         if self.has_committed.load(Ordering::Relaxed) {
             return read.await;
         }
         self.wait(read).await?
+    }
+
+    /// Returns `true` if the command changes nothing, and may read any number of rows.
+    fn is_scan(&self) -> bool {
+        // These read one row. Scripts wait for `lookup`, and `topic` can also set the topic.
+        if matches!(self.spec.op, Op::Lookup | Op::Topic) {
+            return false;
+        }
+        let has_dry_run = self.spec.args.iter().any(|arg| arg.name == "dry_run");
+        self.spec.semantics == Semantics::ReadOnly
+            || has_dry_run && self.command().flag("dry_run") == Ok(Some(true))
     }
 
     /// Commits a transaction, or rolls it back if `work` fails. Fails with the refusal of `work`, or

@@ -111,7 +111,7 @@ pub(crate) async fn retry_dead_letters(
 /// Reads the next page of the messages that match `pattern`. The query is charged to `tenant`.
 fn read_after(store: &Store, pattern: &Pattern, after: Hlc, tenant: u64) -> Pending<Page> {
     let read = ForwardRead::new(pattern.clone(), after);
-    store.query(tenant, move |sql| read.records(sql))
+    store.scan(tenant, move |sql| read.records(sql))
 }
 
 /// Converts a dead letter back to a job. Returns `None` if it has failed in a group on another

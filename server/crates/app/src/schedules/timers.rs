@@ -271,7 +271,10 @@ impl Schedules {
         max_bytes: usize,
         tenant: Tenant,
     ) -> Result<(Vec<Schedule>, Option<(Timestamp, i64)>), ProtocolError> {
-        let read = move |sql: &mut dyn Sql, queue| {
+        let scan = self.store.scan(tenant.id, move |sql| {
+            let Some(queue) = queue::find(sql, db::QUEUE)? else {
+                return Ok((Vec::new(), None));
+            };
             let summaries = db::summaries(sql, queue, cursor, PAGE_SIZE)?;
             let mut next = summaries.get(PAGE_SIZE - 1).map(|last| last.cursor);
             let mut ids = Vec::new();
@@ -290,9 +293,8 @@ impl Schedules {
                 .filter_map(|job| Schedule::from_job(job).ok())
                 .collect();
             Ok((schedules, next))
-        };
-        let page = self.timers.query(tenant.id, read).await?;
-        Ok(page.unwrap_or_default())
+        });
+        scan.await
     }
 
     /// Returns the distinct senders of all schedules.

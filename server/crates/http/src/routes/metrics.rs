@@ -202,7 +202,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     gauge("queue_jobs_in_flight", help, in_flight);
 
     let is_replica_down = store.is_replica_down();
-    let counts = store.query(tenant, move |sql| StoredCounts::read(sql, is_replica_down));
+    let counts = store.scan(tenant, move |sql| StoredCounts::read(sql, is_replica_down));
     // The series are omitted while the database is unavailable.
     let counts = rt::timeout_at(clock::now() + DATABASE_TIMEOUT, counts)
         .await

@@ -1,5 +1,5 @@
-//! Runs database work on one writer thread and one reader thread. On PostgreSQL,
-//! a third updates the search index, and a fourth rebuilds indexes.
+//! Runs database work on one writer thread and the threads of the readers. On PostgreSQL,
+//! another updates the search index, and yet another rebuilds indexes.
 //!
 //! The writer applies all queued [`WriteOp`]s in one transaction (a group commit) and reports their
 //! results only afterward. Between commits, it saves the buffered messages of non-durable channels.
@@ -13,6 +13,7 @@ mod history_writer;
 mod indexer;
 mod journal;
 mod pacer;
+mod readers;
 mod transaction;
 mod unmarked;
 
@@ -27,15 +28,12 @@ use crate::hints::Hints;
 use crate::journal::JournalEntry;
 use crate::messages::{channels, history, unclean_stop};
 use crate::{
-    Database, Durability, Error, Reader, Replication, SqlExt, TimelineFence, Transaction,
-    WriteIntent,
+    Database, Durability, Error, Replication, SqlExt, TimelineFence, Transaction, WriteIntent,
 };
 use flush::FlushRequest;
-use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use history_writer::{DatabaseWriter, NextTick};
 use hubbub_auth::AccessControl;
-use hubbub_broker::fair_queue::FairQueue;
 use hubbub_broker::quota::memory;
 use hubbub_broker::{AcceptedBatch, Broker, CommitStatus, RestoredChannel, TurnContext};
 use hubbub_net::files::data_dir::Marker;
@@ -45,8 +43,9 @@ use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_shared::token_bucket::TokenBucket;
 use parking_lot::Mutex;
+use readers::{Readers, ThreadHandle};
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -127,9 +126,6 @@ pub trait CommitHook: Send + Sync {
 
 /// A closure that runs on the executor after a database operation completes.
 pub type Callback = Box<dyn FnOnce(&Broker, &mut TurnContext) + Send>;
-
-/// A closure that runs on the reader thread.
-type ReadOp = Box<dyn FnOnce(&mut dyn Reader) + Send>;
 
 /// Restores the broker's channels from the database and applies the `--keep` retention rules to them.
 /// Must be called before clients are accepted.
@@ -231,15 +227,13 @@ pub struct Store {
     pub hints: Arc<Hints>,
     shared: Arc<StoreShared>,
     broker: Arc<Broker>,
-    /// Wakes the reader thread, once per entry in [`StoreShared::reads`].
-    read_signal: async_channel::Sender<()>,
+    readers: Readers,
     /// Wakes the writer thread by way of the executor. See [`wake_writer_last`].
     journal_signal: async_channel::Sender<()>,
-    next_read_id: AtomicU64,
     /// Held while a segment of another server's journal is recovered.
     recovery_permit: rt::Mutex<()>,
     callbacks: async_channel::Receiver<Vec<Callback>>,
-    threads: Mutex<Vec<oneshot::Receiver<Result<(), Error>>>>,
+    threads: Mutex<Vec<ThreadHandle>>,
 }
 
 /// State shared between the [`Store`] handle and its threads.
@@ -248,7 +242,6 @@ struct StoreShared {
     queue: Mutex<WriteQueue>,
     /// Wakes the writer thread after a change to `queue`.
     wakeup: AtomicWaker,
-    reads: Mutex<FairQueue<ReadOp>>,
     /// The replication state last reported by the database.
     replication: Mutex<Option<Replication>>,
     /// See [`Store::take_saw_replica`].
@@ -329,7 +322,6 @@ impl Store {
         });
         let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
-        let (read_signal, pending_reads) = async_channel::unbounded();
         let (journal_signal, journal_signals) = async_channel::bounded(1);
         rt::spawn(wake_writer_last(journal_signals, shared.clone()));
         let mut reader = database.reader()?;
@@ -340,6 +332,7 @@ impl Store {
         if !is_in_memory {
             writer.journal = journal::Journal::new(crate::journal::next_id(&mut *reader, server)?);
         }
+        let (readers, mut threads) = Readers::start(reader, &*writer.database, broker)?;
         if let Some(database) = writer.database.concurrent_writer()
             && let Some(indexer) = writer.indexer.take()
         {
@@ -359,24 +352,8 @@ impl Store {
             next_flush_round: clock::now(),
         };
 
-        let reader_shared = shared.clone();
-        let reader_broker = broker.clone();
-        let run_reader = async move {
-            while pending_reads.recv().await.is_ok() {
-                let Some((_, read)) = reader_shared.reads.lock().pop() else {
-                    continue;
-                };
-                reader.set_expiry(history_writer::expiry(&reader_broker));
-                read(&mut *reader);
-            }
-            Ok(())
-        };
-
-        let threads = [
-            rt::spawn_thread("store", None, writer.run()),
-            rt::spawn_thread("read", None, run_reader),
-        ]
-        .map(|thread| thread.expect("failed to spawn a database thread"));
+        let writer = rt::spawn_thread("store", None, writer.run());
+        threads.insert(0, writer.expect("failed to spawn a database thread"));
         Ok(Store {
             is_in_memory,
             server,
@@ -384,12 +361,11 @@ impl Store {
             hints,
             shared,
             broker: broker.clone(),
-            read_signal,
+            readers,
             journal_signal,
-            next_read_id: AtomicU64::new(0),
             recovery_permit: rt::Mutex::default(),
             callbacks: callback_receiver,
-            threads: Mutex::new(threads.into()),
+            threads: Mutex::new(threads),
         })
     }
 
@@ -500,7 +476,7 @@ impl Store {
     pub async fn close(&self) -> Result<(), Error> {
         self.shared.queue.lock().is_closing = true;
         self.shared.wakeup.wake();
-        self.read_signal.close();
+        self.readers.close();
         let panicked = || Error::other("a database thread panicked");
         let threads = std::mem::take(&mut *self.threads.lock());
         let mut result = Ok(());

@@ -1,15 +1,12 @@
-//! Runs database transactions and queries on the store's threads, and returns their results as
-//! futures.
+//! Runs database transactions on the writer thread, and returns their results as futures.
 
-use super::{ReadOp, Store, WriteOp};
-use crate::{Durability, Error, Reader, Transaction, WriteIntent};
+use super::{Store, WriteOp};
+use crate::{Durability, Error, Transaction, WriteIntent};
 use futures::FutureExt;
 use futures::channel::oneshot;
-use hubbub_broker::fair_queue::Flow;
 use hubbub_broker::{Broker, TurnContext};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::pin::Pin;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 type WriteWork<T> = Box<dyn FnMut(&mut dyn Transaction) -> Result<T, Error> + Send>;
@@ -64,36 +61,6 @@ impl Store {
         self.submit(Durability::Relaxed, Vec::new(), Box::new(work), |_| false)
     }
 
-    /// Runs `work` on the reader thread, which serves tenants round-robin. All completed
-    /// transactions are visible to `work`.
-    ///
-    /// The work is queued immediately, and skipped if the future is dropped before it starts.
-    ///
-    /// # Errors
-    ///
-    /// Returns the refusal of `work`, or fails with [`Code::Storage`] if the database cannot be read.
-    pub fn query<T: Send + 'static>(
-        &self,
-        tenant: u64,
-        work: impl FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
-    ) -> Pending<T> {
-        let (sender, receiver) = oneshot::channel();
-        let read: ReadOp = Box::new(move |reader| {
-            if !sender.is_canceled() {
-                let _ = sender.send(work(reader).map_err(|error| query_error(&error)));
-            }
-        });
-        let flow = Flow {
-            caller: tenant,
-            is_long: false,
-        };
-        let id = self.next_read_id.fetch_add(1, Ordering::Relaxed);
-        self.shared.reads.lock().insert((flow, id), read);
-        // Sending fails only after the store is closed.
-        let _ = self.read_signal.try_send(());
-        Pending(receiver)
-    }
-
     fn submit<T: Send + 'static>(
         &self,
         durability: Durability,
@@ -114,18 +81,9 @@ impl Store {
     }
 }
 
-/// Converts the error of a query into the one that is reported to the client.
-fn query_error(error: &Error) -> ProtocolError {
-    if let Some(refusal) = error.refusal() {
-        return refusal;
-    }
-    log::debug!("cannot read from the database: {error}");
-    crate::threads::read_error()
-}
-
 /// The result of work that has been queued. Fails with `storage` if the store discards the work.
 #[must_use = "await the result, or drop it explicitly"]
-pub struct Pending<T>(oneshot::Receiver<Result<T, ProtocolError>>);
+pub struct Pending<T>(pub(super) oneshot::Receiver<Result<T, ProtocolError>>);
 
 impl<T> Future for Pending<T> {
     type Output = Result<T, ProtocolError>;

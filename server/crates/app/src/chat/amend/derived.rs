@@ -2,7 +2,7 @@
 //! message. They are its dead letters, the later messages of its alert, and its notifications in
 //! private [`topics`].
 //!
-//! Their number is unbounded, so the reader thread finds them and each page is one transaction.
+//! Their number is unbounded, so a scan finds them and each page is one transaction.
 
 use super::copies::Original;
 use super::topics::{self, Source};
@@ -95,7 +95,7 @@ pub(crate) async fn cascade(call: &OwnedCall, channel: &str, source: AmendedCont
                 content.key.clone(),
             ),
         };
-        let find = store.query(call.tenant().id, move |sql| {
+        let find = store.scan(call.tenant().id, move |sql| {
             amendments::find_by_header(sql, "$dead.", channel.as_deref(), name, &value, after)
         });
         let page = find.await?;

@@ -54,7 +54,7 @@ pub(super) async fn amend(
     });
     loop {
         let value = value.clone();
-        let find = store.query(call.tenant().id, move |sql| {
+        let find = store.scan(call.tenant().id, move |sql| {
             amendments::find_by_header(sql, TOPIC_CHANNEL_PREFIX, None, name, &value, after)
         });
         let page = find.await?;
