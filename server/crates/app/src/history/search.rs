@@ -1,8 +1,8 @@
 //! The `search` command: full-text search in the stored messages that the caller may read.
 //!
 //! The store searches in steps of bounded work, and where a step ends depends on all messages,
-//! including hidden ones. A client must not see that, so the command runs steps until its page is
-//! full or no messages remain. The queries of other tenants can run between the steps.
+//! including hidden ones. A client must not see that. The command therefore has a budget of its own,
+//! which counts only the messages that the caller may read, and ends its reply at one of those.
 
 use super::page::message_bytes;
 use super::{parse_since, unexpected_seq};
@@ -20,7 +20,8 @@ use hubbub_shared::protocol::limits::MAX_SEARCH_RESULTS;
 use hubbub_shared::protocol::reply::{Reply, SearchReply};
 use hubbub_store::ALL_CHANNELS;
 use hubbub_store::Reader;
-use hubbub_store::messages::search::{self, Phrases, SearchQuery};
+use hubbub_store::messages::convert::to_message;
+use hubbub_store::messages::search::{self, MAX_SCAN_BYTES, Phrases, SearchMatches, SearchQuery};
 use std::sync::Arc;
 
 /// The number of messages in a page, unless the caller gives a `limit`.
@@ -44,6 +45,7 @@ pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
     // The reply must fit into the client's outbox.
     let max_bytes = server.broker.limits.max_queue / 4;
     let mut messages = Vec::new();
+    let mut work = 0;
     let next = loop {
         // One more match shows whether there is a next page.
         let wanted = request.limit + 1 - messages.len();
@@ -52,7 +54,13 @@ pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
         });
         let found;
         (found, request) = step.await?;
-        messages.extend(found.messages);
+        let end = found.compared.iter().find_map(|(id, cost)| {
+            work += cost;
+            (work >= MAX_SCAN_BYTES).then_some(*id)
+        });
+        let newest_first = found.page.iter().rev();
+        let within_budget = newest_first.filter(|(_, record)| Some(record.id()) >= end);
+        messages.extend(within_budget.filter_map(|(channel, record)| to_message(channel, &record)));
         // The caller may have lost permissions in the meantime.
         messages.retain(|message| call.may(Permission::Read, &message.channel));
 
@@ -61,8 +69,8 @@ pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
             break messages.last().and_then(|oldest| oldest.id);
         }
         match found.next {
-            Some(before) if !call.client.is_closed() => request.before = before,
-            _ => break None,
+            Some(before) if end.is_none() => request.before = before,
+            _ => break end,
         }
     };
     Ok(Reply::Search(SearchReply {
@@ -124,7 +132,7 @@ impl SearchRequest {
         call: &OwnedCall,
         max_messages: usize,
         max_bytes: usize,
-    ) -> SqlResult<SearchReply> {
+    ) -> SqlResult<SearchMatches> {
         let is_hidden = |channel: &str| {
             self.channel().is_none() && call.server.access.hides_push_topic(call.login(), channel)
         };
@@ -140,18 +148,7 @@ impl SearchRequest {
             max_messages,
             max_bytes,
         };
-        let matches = search::find(reader, &query)?;
-
-        let newest_first = matches.page.iter().rev();
-        Ok(SearchReply {
-            messages: newest_first
-                .filter_map(|(channel, record)| {
-                    hubbub_store::messages::convert::to_message(channel, &record)
-                })
-                .collect(),
-            next: matches.next,
-            incomplete: false,
-        })
+        search::find(reader, &query)
     }
 }
 

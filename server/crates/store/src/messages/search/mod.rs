@@ -26,4 +26,4 @@ pub use indexer::index;
 pub(crate) use indexer::{forget, reindex};
 pub use mentions::count_mentions;
 pub use phrases::Phrases;
-pub use query::{SearchMatches, SearchQuery, find};
+pub use query::{MAX_SCAN_BYTES, SearchMatches, SearchQuery, find};

@@ -23,7 +23,9 @@ const STEP_MESSAGES: usize = 256;
 const LOADED_MESSAGES: usize = 64;
 /// The budget of one scan, in steps and in bytes of text that are loaded or compared.
 const MAX_STEPS: usize = 32;
-const MAX_SCAN_BYTES: usize = 4 << 20;
+pub const MAX_SCAN_BYTES: usize = 4 << 20;
+/// What it costs to load a message, apart from its text, in the same unit.
+const MESSAGE_COST: usize = 1 << 10;
 /// If a query accepts at most this many channels, the index filters by channel.
 const MAX_CHANNEL_TERMS: usize = 128;
 /// The maximum number of channels that are listed to find the accepted ones.
@@ -56,6 +58,9 @@ pub struct SearchMatches {
     /// per call is bounded, so even an empty page can have a next one. The value depends on
     /// messages that the query does not accept, so it must not be sent to a client.
     pub next: Option<MessageId>,
+    /// The messages from `next` on that the query accepts and that were compared with its phrases,
+    /// newest first. Each has its cost, in the unit of [`MAX_SCAN_BYTES`].
+    pub compared: Vec<(MessageId, usize)>,
 }
 
 /// Returns the newest unexpired messages that match `query`, whether or not they are indexed yet.
@@ -74,6 +79,7 @@ pub fn find(reader: &mut dyn Reader, query: &SearchQuery<'_>) -> Result<SearchMa
             range: HlcRange { after, before },
             is_cut_short: false,
             found: BTreeMap::new(),
+            compared: BTreeMap::new(),
             channels: HashMap::new(),
         };
         search.run()?;
@@ -91,6 +97,8 @@ struct IndexSearch<'a> {
     is_cut_short: bool,
     /// The newest matches and their sizes: at most one more than fits in the page.
     found: BTreeMap<DocumentKey, usize>,
+    /// See [`SearchMatches::compared`].
+    compared: BTreeMap<DocumentKey, usize>,
     /// By channel id, the time before which messages have expired, or `None` if the query does not
     /// accept the channel.
     channels: HashMap<i64, Option<Timestamp>>,
@@ -211,6 +219,7 @@ impl IndexSearch<'_> {
         // Listing the channels takes time, so do it only once the index yields a rejected one.
         self.channels.retain(|_, cutoff| cutoff.is_some());
         let mut may_list = channel.is_none();
+        let mut limit = STEP_MESSAGES;
         self.scan(|this, range| {
             if may_list && this.channels.values().any(Option::is_none) {
                 may_list = false;
@@ -221,7 +230,10 @@ impl IndexSearch<'_> {
                     channels => scan.required.extend(channels),
                 }
             }
-            scan.next(this.sql, range, STEP_MESSAGES)
+            let candidates = scan.next(this.sql, range, limit);
+            // FTS5 passes all newer matches on its way to the range, so few lookups must suffice.
+            limit = MAX_SCAN_BYTES / MESSAGE_COST;
+            candidates
         })
     }
 
@@ -269,16 +281,19 @@ impl IndexSearch<'_> {
             if document.id.hlc <= self.range.after {
                 break;
             }
-            *work += document.text_bytes();
+            let mut cost = MESSAGE_COST + document.text_bytes();
             if self.channels[&document.channel].is_some_and(|cutoff| document.at >= cutoff)
                 && (query.after < document.id && document.id < query.before)
                 && query
                     .from
                     .is_none_or(|name| name.eq_ignore_ascii_case(&document.sender))
-                && query.phrases.are_in(&document.folded_text(), work)
             {
-                self.found.insert(document.key(), document.bytes);
+                if query.phrases.are_in(&document.folded_text(), &mut cost) {
+                    self.found.insert(document.key(), document.bytes);
+                }
+                self.compared.insert(document.key(), cost);
             }
+            *work += cost;
             if *work >= MAX_SCAN_BYTES {
                 self.range.after = document.id.hlc - 1;
                 self.is_cut_short = true;
@@ -368,9 +383,18 @@ impl IndexSearch<'_> {
             next = keys.last().map(|(id, _)| *id);
         }
 
-        let mut page = Page::default();
+        let compared = self
+            .compared
+            .iter()
+            .rev()
+            .map(|((id, _), cost)| (*id, *cost));
+        let mut matches = SearchMatches {
+            page: Page::default(),
+            next,
+            compared: compared.filter(|(id, _)| Some(*id) >= next).collect(),
+        };
         if keys.is_empty() {
-            return Ok(SearchMatches { page, next });
+            return Ok(matches);
         }
         let select = concat!(
             select_messages!("message WHERE server = 0 AND hlc = ANY($1) UNION ALL "),
@@ -388,10 +412,10 @@ impl IndexSearch<'_> {
             if let Some(name) = name
                 && keys.contains(&(message.id, channel))
             {
-                page.push(name, message);
+                matches.page.push(name, message);
             }
         }
-        page.sort_and_keep_last(usize::MAX);
-        Ok(SearchMatches { page, next })
+        matches.page.sort_and_keep_last(usize::MAX);
+        Ok(matches)
     }
 }
