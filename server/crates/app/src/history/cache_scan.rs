@@ -80,6 +80,11 @@ impl CacheScan {
         }
     }
 
+    /// Makes the scan ignore the messages after `end`.
+    pub(crate) fn end_at(&mut self, end: Hlc) {
+        self.complete_until = self.complete_until.min(end);
+    }
+
     /// Returns the HLC value at which the scan ends. Later messages need a new scan.
     pub(crate) fn end(&self) -> Hlc {
         self.complete_until

@@ -1,5 +1,6 @@
 //! Reads earlier messages: history, replay and search. This file has the `history` command.
 
+mod backward;
 mod cache_scan;
 pub(crate) mod page;
 pub(crate) mod partitions;
@@ -13,13 +14,14 @@ pub mod tail;
 use self::reader::MergedPage;
 use crate::context::lists::truncate_rows;
 use crate::context::{OwnedCall, Result, Server, no_such_channel};
+use backward::latest_matching;
 use cache_scan::{CacheScan, PAGE_CHANNELS};
 use hubbub_broker::{ReadStart, Rfc3339};
 use hubbub_cluster::rpc::Procedure;
 use hubbub_net::rt;
 use hubbub_shared::datetime::{Tense, When};
 use hubbub_shared::message::Seq;
-use hubbub_shared::message::id::{MessageId, Position};
+use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use hubbub_shared::names::{Pattern, is_inbox};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -54,6 +56,8 @@ pub(crate) struct LatestQuery {
 struct AfterQuery {
     patterns: Vec<String>,
     id: MessageId,
+    /// See [`ForwardRead::end`].
+    end: Option<Hlc>,
 }
 
 /// Registers the procedures that peers call.
@@ -72,7 +76,7 @@ pub(crate) fn serve_procedures(server: &Arc<Server>) {
     server.serve_procedure(&AFTER, |server, query| async move {
         let patterns = query.patterns.iter().map(|text| Pattern::parse(text));
         let patterns = patterns.collect::<Result<_>>()?;
-        Ok(cached_after(&server, patterns, query.id).await)
+        Ok(cached_after(&server, patterns, query.id, query.end).await)
     });
 }
 
@@ -104,7 +108,7 @@ pub(super) async fn history(call: Arc<OwnedCall>) -> Result<Reply> {
         page_before(&call, pattern.to_string(), limit).await?
     } else if has_after {
         let after = parse_since(&call, "after")?;
-        let read = page_after(&call, &pattern, after, limit);
+        let read = page_between(&call, &pattern, after, END, limit);
         call.pipelined(read).await??
     } else if pattern.has_wildcards() {
         let scan = latest_matching(&call, &pattern, since, END, limit);
@@ -186,87 +190,23 @@ async fn check_reached(call: &OwnedCall, channel: &Pattern, seq: Seq) -> Result<
     )))
 }
 
-/// Returns the last `limit` messages between `since` and `before` of the channels that match a
-/// pattern.
-async fn latest_matching(
-    call: &OwnedCall,
-    pattern: &Pattern,
-    since: ReadStart,
-    before: MessageId,
-    limit: usize,
-) -> Result<HistoryReply> {
-    let mut start = skip_older(call, pattern, since, before, limit).await?;
-    let mut has_older = start != since;
-    let mut reply = HistoryReply::default();
-    loop {
-        let page = page_between(call, pattern, start, before, usize::MAX).await?;
-        reply.messages.extend(page.messages);
-        reply.missing.extend(page.missing);
-        reply.missing.sort();
-        reply.missing.dedup();
-
-        let expected = reply.messages.len().min(limit);
-        let max_bytes = call.client.outbox.reply_capacity();
-        has_older |= keep_last(&mut reply.messages, limit, max_bytes);
-        reply.truncated |= reply.messages.len() < expected;
-        let Some(until) = page.until else {
-            if has_older {
-                reply.older = reply.messages.first().and_then(|first| first.id);
-            }
-            return Ok(reply);
-        };
-        start = ReadStart::AfterId(until);
-        rt::acquire_time_slice().await;
+/// Returns the id after which a read of several channels starts.
+fn start_id(since: ReadStart) -> Result<MessageId> {
+    match since {
+        ReadStart::AfterId(id) => Ok(id),
+        ReadStart::Time(at) => Ok(MessageId::last_before(at)),
+        ReadStart::Start | ReadStart::AfterSeq(Seq::ZERO) => Ok(MessageId::default()),
+        ReadStart::AfterSeq(_) => Err(unexpected_seq("after, or since with wildcards,")),
     }
 }
 
-/// Advances `start` until only about two pages of `limit` messages lie between it and `before`.
-///
-/// This is a binary search by time, because only a single channel can be read backward.
-async fn skip_older(
-    call: &OwnedCall,
-    pattern: &Pattern,
-    mut start: ReadStart,
-    before: MessageId,
-    limit: usize,
-) -> Result<ReadStart> {
-    // One page leads from `start` to `page_end`, and the messages after `end` fit on another.
-    let page = page_between(call, pattern, start, before, limit).await?;
-    let Some(mut page_end) = page.until else {
-        return Ok(start);
-    };
-    let mut end = clock::timestamp().min(before.timestamp());
-    while let gap_ms @ 2.. = end.ms_since(page_end.timestamp()) {
-        let middle = end.sub_ms(gap_ms / 2);
-        let candidate = ReadStart::AfterId(MessageId::last_before(middle));
-        let page = page_between(call, pattern, candidate, before, limit).await?;
-        match page.until {
-            Some(until) => (start, page_end) = (candidate, until),
-            None => end = middle,
-        }
-    }
-    Ok(start)
-}
-
-/// Like [`page_after`], but as if the history ended before the id `before`.
+/// Returns the first `limit` messages of a channel or pattern after a given id or time, as if the
+/// history ended before the id `before`.
 async fn page_between(
     call: &OwnedCall,
     pattern: &Pattern,
     since: ReadStart,
     before: MessageId,
-    limit: usize,
-) -> Result<HistoryReply> {
-    let mut page = page_after(call, pattern, since, limit).await?;
-    page.messages.retain(|message| message.id < Some(before));
-    page.until = page.until.filter(|until| *until < before);
-    Ok(page)
-}
-
-/// Returns the first `limit` messages of a channel or pattern after a given id or time.
-async fn page_after(
-    call: &OwnedCall,
-    pattern: &Pattern,
-    since: ReadStart,
     limit: usize,
 ) -> Result<HistoryReply> {
     // The time within a message id can be ahead of the wall clock, so also filter by the message's
@@ -275,14 +215,7 @@ async fn page_after(
         ReadStart::Time(at) => Rfc3339::new(at),
         _ => Rfc3339::new(Timestamp::EPOCH),
     };
-    let after = match since {
-        ReadStart::AfterId(id) => id,
-        ReadStart::Time(at) => MessageId::last_before(at),
-        ReadStart::Start | ReadStart::AfterSeq(Seq::ZERO) => MessageId::default(),
-        ReadStart::AfterSeq(_) => return Err(unexpected_seq("after, or since with wildcards,")),
-    };
-
-    let merged = read_visible_after(call, pattern, after, limit).await?;
+    let merged = read_visible(call, pattern, start_id(since)?, before, limit).await?;
     let mut page = merged.page;
     page.messages
         .retain(|message| *message.at >= *not_before.as_str());
@@ -296,15 +229,16 @@ async fn page_after(
     })
 }
 
-/// Reads a page after `after`, without the private channels that a wildcard matches. Fails like
-/// [`check`].
+/// Reads the first page between two ids, without the private channels that a wildcard matches. Fails
+/// like [`check`].
 ///
 /// With wildcards, the page exceeds `limit` or the client's capacity unless it is the last one. Where
 /// it is truncated thus reveals nothing about hidden messages.
-async fn read_visible_after(
+async fn read_visible(
     call: &OwnedCall,
     pattern: &Pattern,
     mut after: MessageId,
+    before: MessageId,
     limit: usize,
 ) -> Result<MergedPage> {
     let server = &call.server;
@@ -312,10 +246,12 @@ async fn read_visible_after(
     let mut visible = Vec::new();
     let mut missing = BTreeSet::new();
     let mut partition_start = None;
+    let end = (before < END).then_some(before.hlc);
     loop {
-        let cached = cached_after(server, patterns.to_vec(), after).await;
+        let cached = cached_after(server, patterns.to_vec(), after, end).await;
         let stored = ForwardRead {
             position: Position::from_hlc(after.hlc),
+            end,
             ..ForwardRead::new(pattern.clone(), resume_hlc(after, &server.broker))
         };
         let mut merged = reader::read_after(call, patterns, after, cached, Some(stored)).await;
@@ -324,7 +260,9 @@ async fn read_visible_after(
 
         // The database may return the message with id `after` itself, if a peer stored it.
         let page = &mut merged.page;
-        page.messages.retain(|message| message.id > Some(after));
+        page.messages
+            .retain(|message| Some(after) < message.id && message.id < Some(before));
+        page.until = page.until.filter(|until| *until < before);
         if !pattern.has_wildcards() {
             return Ok(merged);
         }
@@ -349,12 +287,18 @@ async fn read_visible_after(
     }
 }
 
-/// Returns the first page of the messages after `id` in this server's cache.
-async fn cached_after(server: &Server, patterns: Vec<Pattern>, id: MessageId) -> HistoryPage {
+/// Returns the first page of the messages after `id`, up to `end`, in this server's cache.
+async fn cached_after(
+    server: &Server,
+    patterns: Vec<Pattern>,
+    id: MessageId,
+    end: Option<Hlc>,
+) -> HistoryPage {
     let broker = &server.broker;
     let hlc = resume_hlc(id, broker);
     let mut turn = server.writer.turn();
     let mut scan = CacheScan::new(patterns, hlc, PAGE_CHANNELS, broker, &turn);
+    scan.end_at(end.unwrap_or(Hlc::MAX));
     loop {
         if let Some(mut page) = scan.next_page(hlc, broker, &mut turn) {
             page.partition_start = server.cluster.peers.partitions.start_of(id.hlc);

@@ -118,7 +118,7 @@ where
     let number = server.store.server;
     let is_failing = server.is_history_failing.clone();
     let client = call.client.clone();
-    let page = server.store.query(client.tenant().id, move |reader| {
+    let page = server.store.scan(client.tenant().id, move |reader| {
         // A canceled read stays queued. Holding its client keeps the connection charged to its
         // quota, which bounds the number of such reads.
         let _client = client;
@@ -131,8 +131,10 @@ where
             }
             Ok((page, journals))
         });
-        if !is_failing.swap(result.is_err(), Ordering::Relaxed)
-            && let Err(error) = &result
+        // A refusal means that the read was canceled.
+        let failure = (result.as_ref().err()).filter(|error| error.refusal().is_none());
+        if !is_failing.swap(failure.is_some(), Ordering::Relaxed)
+            && let Some(error) = failure
         {
             log::error!("cannot read from the database: {error}");
         }
@@ -183,6 +185,7 @@ pub(crate) async fn read_after(
     let query = AfterQuery {
         patterns: names.filter(|name| !is_server_local(name)).collect(),
         id,
+        end: stored.as_ref().and_then(|read| read.end),
     };
     let timeout = server.cluster.peer_timeout.max(READ_TIMEOUT);
     let remote = server

@@ -31,6 +31,8 @@ pub struct ForwardRead {
     pub hlc: Hlc,
     /// The position after which durable messages are read.
     pub position: Position,
+    /// The HLC value at which the read ends, if later messages are of no interest.
+    pub end: Option<Hlc>,
     /// Whether to look for messages that retention has already deleted.
     pub finds_gaps: bool,
 }
@@ -42,6 +44,7 @@ impl ForwardRead {
             patterns: vec![pattern],
             hlc,
             position: Position::from_hlc(hlc),
+            end: None,
             finds_gaps: false,
         }
     }
@@ -61,7 +64,7 @@ impl ForwardRead {
             max_messages: PAGE_MESSAGES,
             max_bytes: PAGE_BYTES,
         };
-        let mut page = history::read(reader, &query)?;
+        let mut page = history::read_until(reader, &query, self.end)?;
         if self.finds_gaps {
             page.expired.extend(history::evictions(reader, &query)?);
             // This comes last, to account for channels that were deleted during the other queries.

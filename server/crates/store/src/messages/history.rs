@@ -17,12 +17,12 @@ use hubbub_shared::message::id::{Hlc, MessageId, Position};
 use std::collections::HashSet;
 
 /// A scan across all channels reads at most this many pages of rows in order to fill one page.
-const SCAN_FACTOR: usize = 4;
+pub(super) const SCAN_FACTOR: usize = 4;
 /// Queries for up to this many channels use the per-channel index for durable messages, instead of
 /// scanning all channels.
 const MAX_INDEXED_CHANNELS: usize = 8;
 /// The maximum number of channels in one statement. Bounds memory use.
-const MAX_CHANNELS: usize = 10_000;
+pub(super) const MAX_CHANNELS: usize = 10_000;
 /// The maximum number of messages that [`newest`] returns. Bounds memory use.
 const MAX_NEWEST: usize = 50_000;
 
@@ -312,6 +312,15 @@ pub fn newest_typed(
 /// A page costs about as much as the cheaper of two plans: scanning all messages in order, or
 /// listing the channels that have the query's prefixes and searching each of them.
 pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, Error> {
+    read_until(reader, query, None)
+}
+
+/// Like [`read`], but the page ends no later than the HLC value `end`.
+pub fn read_until(
+    reader: &mut dyn Reader,
+    query: &HistoryQuery<'_>,
+    end: Option<Hlc>,
+) -> Result<Page, Error> {
     // A query without `after` reads durable messages for delivery to live subscribers, which must
     // receive them even if they have expired.
     let expiry = if query.after.is_some() {
@@ -333,7 +342,7 @@ pub fn read(reader: &mut dyn Reader, query: &HistoryQuery<'_>) -> Result<Page, E
             query,
             channels: MatchingChannels::new(query),
             found: Vec::new(),
-            end: None,
+            end,
         };
         // In this order, the page's end limits the search for durable messages in channels that
         // have none.

@@ -6,6 +6,7 @@ pub mod convert;
 pub mod history;
 pub mod keys;
 mod matching_channels;
+pub mod page_start;
 pub mod retention;
 pub mod search;
 pub mod unclean_stop;

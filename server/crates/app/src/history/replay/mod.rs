@@ -315,6 +315,7 @@ impl<'a> Replay<'a> {
                 patterns: patterns.clone(),
                 hlc,
                 position: self.sent_position,
+                end: None,
                 finds_gaps: self.gap_cursor.is_some(),
             });
             let merged =
@@ -390,7 +391,7 @@ impl<'a> Replay<'a> {
     async fn report_unclean_stop(&self, cursor: Cursor) -> Result<()> {
         let patterns = self.patterns();
         let tenant = self.client.tenant().id;
-        let query = self.call.server.store.query(tenant, move |sql| {
+        let query = self.call.server.store.scan(tenant, move |sql| {
             unclean_stop::suspects(sql, &patterns, cursor.id.hlc)
         });
         let suspects = reader::with_deadline(clock::now() + READ_TIMEOUT, query).await;
