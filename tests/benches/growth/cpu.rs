@@ -1,76 +1,57 @@
 //! Reads the CPU time of the server and of PostgreSQL, with nanosecond resolution.
 
 use hubbub_tests::process::Process;
+use std::collections::HashMap;
 use std::fs;
-use std::ops::Sub;
+use std::path::PathBuf;
 use std::time::Duration;
 
-/// CPU time, by program.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct CpuTime {
-    pub hub: Duration,
-    pub postgres: Duration,
-}
-
-impl CpuTime {
-    pub(crate) fn total(self) -> Duration {
-        self.hub + self.postgres
-    }
-
-    /// Returns the total in microseconds, divided by `count`.
-    pub(crate) fn micros_per(self, count: usize) -> f64 {
-        self.total().as_secs_f64() * 1e6 / count as f64
-    }
-}
-
-impl Sub for CpuTime {
-    type Output = CpuTime;
-
-    fn sub(self, earlier: CpuTime) -> CpuTime {
-        CpuTime {
-            hub: self.hub.saturating_sub(earlier.hub),
-            postgres: self.postgres.saturating_sub(earlier.postgres),
-        }
-    }
-}
-
-/// The processes whose CPU time is measured.
+/// Adds up the CPU time of the processes that are measured.
 #[derive(Default)]
 pub(crate) struct Meter {
-    pub hub: Option<Process>,
-    pub postmaster: Option<Process>,
+    postmaster: Option<Process>,
     /// The PostgreSQL process that answers the benchmark's own queries, which is left out.
-    pub observer_pid: Option<u32>,
+    observer: Option<u32>,
+    /// The last reading of each thread of a hub. `/proc` forgets the threads that have ended.
+    hub_threads: HashMap<PathBuf, Duration>,
 }
 
 impl Meter {
-    /// Returns the CPU time used so far.
-    pub(crate) fn read(&self) -> CpuTime {
-        let postgres = self.postmaster.map(|postmaster| {
-            let mut processes = postmaster.children();
-            processes.retain(|process| Some(process.0) != self.observer_pid);
-            processes.push(postmaster);
-            processes.into_iter().map(running_time).sum::<Duration>() + children_time(postmaster)
-        });
-        CpuTime {
-            hub: self.hub.map(running_time).unwrap_or_default(),
-            postgres: postgres.unwrap_or_default(),
+    pub(crate) fn with_postgres(postmaster: Process, observer: u32) -> Meter {
+        Meter {
+            postmaster: Some(postmaster),
+            observer: Some(observer),
+            ..Meter::default()
         }
+    }
+
+    /// Returns the CPU time used so far by `hub`, the hubs before it, and PostgreSQL.
+    pub(crate) fn read(&mut self, hub: Process) -> Duration {
+        self.hub_threads.extend(thread_times(hub));
+        let mut total = self.hub_threads.values().sum();
+        if let Some(postmaster) = self.postmaster {
+            let mut processes = postmaster.children();
+            processes.retain(|process| Some(process.0) != self.observer);
+            processes.push(postmaster);
+            let threads = processes.into_iter().flat_map(thread_times);
+            total += threads.map(|(_, time)| time).sum::<Duration>() + children_time(postmaster);
+        }
+        total
     }
 }
 
-/// Returns the CPU time of a process's threads, or zero if it has exited.
-fn running_time(process: Process) -> Duration {
+/// Returns the directory and the CPU time of each thread of a process.
+fn thread_times(process: Process) -> impl Iterator<Item = (PathBuf, Duration)> {
     let threads = fs::read_dir(format!("/proc/{}/task", process.0));
-    let nanoseconds = threads
+    threads
         .into_iter()
         .flatten()
         .flatten()
         .filter_map(|thread| {
             let schedstat = fs::read_to_string(thread.path().join("schedstat")).ok()?;
-            schedstat.split(' ').next()?.parse::<u64>().ok()
-        });
-    Duration::from_nanos(nanoseconds.sum())
+            let nanoseconds = schedstat.split(' ').next()?.parse().ok()?;
+            Some((thread.path(), Duration::from_nanos(nanoseconds)))
+        })
 }
 
 /// Returns the CPU time of a process's exited children, such as autovacuum workers. The resolution

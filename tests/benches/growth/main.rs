@@ -1,66 +1,90 @@
-//! Measures how the costs of a real `hubbubd` grow with the stored messages and channels.
+//! Measures each job of a real `hubbubd` at a usual size and at ten times that.
 //!
 //! ```text
-//! cargo bench -p hubbub-benches --bench growth -- [OPTIONS]
+//! cargo bench -p hubbub-benches --bench growth -- [OPTIONS] [FILTER]...
 //! ```
 //!
-//! Run it on an idle machine. `docs/internals/growth.md` describes the measurements.
+//! Run it on an idle machine. `docs/internals/growth.md` describes the method.
 
+mod browser;
 mod cpu;
-mod measure;
-mod metric;
+mod job;
 mod observer;
-mod plot;
-mod results;
-mod seed;
+mod rig;
+mod scenarios;
+mod table;
 
-use anyhow::{Context, Result};
-use clap::{Parser, value_parser};
-use hubbub_tests::environment::postgres;
-use hubbub_tests::{Backend, wait};
-use results::{Point, Results, Series, Store, Sweep};
+use anyhow::{Result, anyhow};
+use clap::{Parser, ValueEnum, value_parser};
+use hubbub_tests::{Backend, process, wait};
+use job::{Limit, Row, Scenario};
+use rig::Rig;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
+use table::{Costs, Table};
 
-/// The number of channels in the sweep over messages. With ten million messages, each channel
-/// reaches the default of `--history-messages`.
-const FIXED_CHANNELS: usize = 1_000;
-
-/// Measure how costs grow with the database. Fails if one grows faster than it may.
+/// Measure each job at a usual size and at ten times that. Fails if one exceeds its limit.
+///
+/// Set HUBBUB_TESTS_HUBBUBD to the path of a hubbubd to measure it, and the hubbub beside it,
+/// instead of this checkout.
 #[derive(Parser)]
 #[command(
     name = "growth",
     bin_name = "cargo bench -p hubbub-benches --bench growth --"
 )]
 struct Options {
+    /// Measure only the rows whose name, "SCENARIO: JOB (INTERFACE)", contains one of these texts.
+    filter: Vec<String>,
+    /// Leave out the rows whose name contains this text, such as "(web)". May be repeated.
+    #[arg(long, value_name = "TEXT")]
+    skip: Vec<String>,
     /// Measure only this store.
     #[arg(long)]
     store: Option<Store>,
-    /// Run only this sweep.
-    #[arg(long)]
-    sweep: Option<Sweep>,
-    /// The sweep over messages measures the powers of ten from 10,000 to this number.
-    #[arg(long, default_value_t = 10_000_000, value_parser = value_parser!(u32).range(10_000..=10_000_000))]
-    max_messages: u32,
-    /// The sweep over channels measures the powers of ten from 100 to this number.
-    #[arg(long, default_value_t = 1_000_000, value_parser = value_parser!(u32).range(100..=1_000_000))]
-    max_channels: u32,
-    /// Write the results as JSON, after each size.
-    #[arg(long, value_name = "PATH")]
-    json: Option<PathBuf>,
-    /// Plot the results.
-    #[arg(long, value_name = "PATH")]
-    svg: Option<PathBuf>,
-    /// Replace the tables in a Markdown file, such as docs/internals/growth.md.
+    /// Multiply the numbers of stored messages and of channels by this factor.
+    #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=50))]
+    scale: u8,
+    /// Replace the table in a Markdown file, such as docs/internals/growth.md.
     #[arg(long, value_name = "PATH")]
     markdown: Option<PathBuf>,
-    /// Read the results of earlier runs instead of measuring. May be repeated.
-    #[arg(long, value_name = "PATH")]
-    load: Vec<PathBuf>,
     /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Store {
+    Sqlite,
+    Postgres,
+}
+
+impl Options {
+    fn backends(&self) -> Vec<Backend> {
+        match self.store {
+            Some(Store::Sqlite) => vec![Backend::Sqlite],
+            Some(Store::Postgres) => vec![Backend::Postgres],
+            None => vec![Backend::Sqlite, Backend::Postgres],
+        }
+    }
+
+    /// Returns the rows that the filters select, and those that their limits refer to.
+    fn select<'a>(&self, scenario: &'a Scenario) -> Vec<&'a Row> {
+        let mut rows = Vec::new();
+        let mut is_needed = false;
+        for row in scenario.jobs.iter().flat_map(|job| &job.rows).rev() {
+            let name = scenario.name_of(row).to_lowercase();
+            let matches = |text: &String| name.contains(&text.to_lowercase());
+            let is_named = self.filter.is_empty() || self.filter.iter().any(matches);
+            if is_needed || (is_named && !self.skip.iter().any(matches)) {
+                is_needed = matches!(row.limit, Limit::TimesRowAbove(_));
+                rows.push(row);
+            }
+        }
+        rows.reverse();
+        rows
+    }
 }
 
 fn main() -> Result<ExitCode> {
@@ -69,82 +93,66 @@ fn main() -> Result<ExitCode> {
     }
 
     let options = Options::parse();
-    wait::allow_long_operations();
-    let mut results = Results::load(&options.load)?;
-    if options.load.is_empty() {
-        for sweep in Sweep::ALL {
-            for store in Store::ALL {
-                let is_selected = options.sweep.is_none_or(|only| only == sweep)
-                    && options.store.is_none_or(|only| only == store);
-                if is_selected {
-                    run_sweep(sweep, store, &options, &mut results)?;
-                }
-            }
+    process::raise_descriptor_limit();
+    if options.scale > 1 {
+        wait::allow_long_operations();
+    }
+
+    let mut table = Table::new(options.backends());
+    for scenario in scenarios::all(options.scale.into()) {
+        let rows = options.select(&scenario);
+        if !rows.is_empty() {
+            let backends = options.backends().into_iter();
+            let costs = backends.map(|backend| measure_both_sizes(&scenario, &rows, backend));
+            table.add(&scenario, &rows, &costs.collect::<Vec<_>>());
         }
     }
+    anyhow::ensure!(!table.is_empty(), "no row matches the filters");
 
-    println!("\n{}", results.tables());
-    if let Some(path) = &options.svg {
-        plot::draw(&results, path)?;
-    }
+    println!("\n{table}");
     if let Some(path) = &options.markdown {
-        results.update_document(path)?;
+        table.update_document(path)?;
     }
-
-    let failures = results.failures();
-    if failures.is_empty() {
-        println!("No cost grew faster than it may.");
+    if table.failures().is_empty() {
+        println!("No job exceeds its limit.");
         return Ok(ExitCode::SUCCESS);
     }
-    println!("Failed:\n  {}", failures.join("\n  "));
+    println!("Failed:\n  {}", table.failures().join("\n  "));
     Ok(ExitCode::FAILURE)
 }
 
-/// Grows one database through the sizes of a sweep, and measures a new server at each.
-fn run_sweep(sweep: Sweep, store: Store, options: &Options, results: &mut Results) -> Result<()> {
-    let backend = match store {
-        Store::Sqlite => Backend::Sqlite,
-        Store::Postgres => Backend::Postgres,
+fn measure_both_sizes(scenario: &Scenario, rows: &[&Row], backend: Backend) -> Vec<Costs> {
+    let started = Instant::now();
+    let usual = measure(scenario, rows, backend, scenario.usual);
+    let tenfold = measure(scenario, rows, backend, 10 * scenario.usual);
+    println!(
+        "{} on {backend:?}: {:.0?}",
+        scenario.name,
+        started.elapsed()
+    );
+    let pairs = usual.into_iter().zip(tenfold);
+    pairs
+        .map(|(usual, tenfold)| Costs { usual, tenfold })
+        .collect()
+}
+
+/// Returns the cost of each row on a new hub, or NaN for a row that has failed.
+fn measure(scenario: &Scenario, rows: &[&Row], backend: Backend, size: usize) -> Vec<f64> {
+    let context = |name: &str| format!("{name}, at {size} on {backend:?}");
+    let set_up = || Rig::start(backend, size, scenario.set_up);
+    let Some(mut rig) = attempt(&context(scenario.name), set_up) else {
+        return vec![f64::NAN; rows.len()];
     };
-    let storage = backend.storage();
-    let server = storage.postgres_url().map(|_| postgres::shared());
-    let (smallest, largest) = match sweep {
-        Sweep::Messages => (10_000, options.max_messages as usize),
-        Sweep::Channels => (100, options.max_channels as usize),
-    };
+    let cost = |row: &&Row| attempt(&context(&scenario.name_of(row)), || (row.measure)(&mut rig));
+    let costs = rows.iter().map(cost);
+    costs.map(|cost| cost.unwrap_or(f64::NAN)).collect()
+}
 
-    let mut series = Series::new(sweep, store);
-    let sizes = std::iter::successors(Some(smallest), |size| Some(size * 10));
-    for size in sizes.take_while(|size| *size <= largest) {
-        let started = Instant::now();
-        let seeded = match sweep {
-            Sweep::Messages => seed::grow(&storage, size, FIXED_CHANNELS, size)?,
-            Sweep::Channels => seed::grow(&storage, size, size, 0)?,
-        };
-        if let Some((server, url)) = server.zip(storage.postgres_url()) {
-            // Autovacuum and the checkpointer would otherwise catch up during the measurements.
-            server.sql(url, "VACUUM ANALYZE");
-            server.sql(url, "CHECKPOINT");
-        }
-
-        let seeding = started.elapsed();
-        let values = measure::all(&storage, server, &seeded)
-            .with_context(|| format!("{store} with {size} {sweep}"))?;
-        println!(
-            "{store} with {size} {sweep}: seeded in {seeding:.0?}, measured in {:.0?}",
-            started.elapsed() - seeding
-        );
-
-        series.points.push(Point { size, values });
-        results.insert(series.clone());
-        if let Some(path) = &options.json {
-            results.save(path)?;
-        }
-    }
-
-    if let Some((server, url)) = server.zip(storage.postgres_url()) {
-        // Free the disk space for the next sweep.
-        server.sql(url, "DROP SCHEMA hubbub CASCADE");
-    }
-    Ok(())
+/// Runs a step, and prints its error, so that one broken job does not end the run. The test
+/// harness reports errors by panicking.
+fn attempt<T>(context: &str, step: impl FnOnce() -> Result<T>) -> Option<T> {
+    let result = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(|_| Err(anyhow!("panicked")));
+    result
+        .inspect_err(|error| eprintln!("{context}: {error:#}"))
+        .ok()
 }

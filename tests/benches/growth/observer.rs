@@ -1,7 +1,7 @@
-//! Follows the server's background work in the database, as a second server could.
+//! Follows the server's background work in the database.
 
-use anyhow::{Result, ensure};
-use hubbub_store::{Database, Durability, Reader, Sql, SqlExt, ToParam};
+use anyhow::{Error, Result, ensure};
+use hubbub_store::{Postgres, Sql, SqlExt, SqliteReader};
 use hubbub_tests::{Storage, wait};
 use std::time::{Duration, Instant};
 
@@ -9,34 +9,24 @@ use std::time::{Duration, Instant};
 const INDEX_BATCH: usize = 512;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The benchmark's own connections to the database.
+/// The benchmark's own connection to the database.
 pub(crate) struct Observer {
-    database: Box<dyn Database>,
-    reader: Box<dyn Reader>,
-}
-
-/// Returns the number of messages in the database, according to the channels' counters.
-pub(crate) fn stored_messages(sql: &mut dyn Sql) -> Result<usize> {
-    let select = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT)
-            + (SELECT count(*) FROM staged_message)
-        FROM channel";
-    Ok(sql.query_one(select, &[])?)
+    reader: Box<dyn Sql>,
 }
 
 impl Observer {
+    /// Connects without migrating the schema, because the hub may be of another version.
     pub(crate) fn open(storage: &Storage) -> Result<Observer> {
-        let database = storage.open("observer");
-        let reader = database.reader()?;
-        Ok(Observer { database, reader })
+        let reader = match storage.postgres_url() {
+            Some(url) => Postgres::connect_without_migrating(&url.parse().map_err(Error::msg)?)?,
+            None => Box::new(SqliteReader::open(storage.path())?),
+        };
+        Ok(Observer { reader })
     }
 
     /// Returns the pid of the PostgreSQL process that answers the queries.
     pub(crate) fn backend_pid(&mut self) -> Result<u32> {
         Ok(self.reader.query_one("SELECT pg_backend_pid()", &[])?)
-    }
-
-    pub(crate) fn stored_messages(&mut self) -> Result<usize> {
-        stored_messages(&mut *self.reader)
     }
 
     /// Returns the number of stored messages in `channels`.
@@ -70,26 +60,13 @@ impl Observer {
         Ok(self.reader.exists(select, &[])?)
     }
 
-    /// Makes all messages of `channels` expire at the same moment, by shortening their retention.
-    pub(crate) fn expire(&mut self, channels: &[String]) -> Result<()> {
-        let update = "UPDATE channel SET is_durable = true, max_age_ms = 1 WHERE name = ANY($1)";
-        self.execute(update, &[&channels])
-    }
-
-    /// Deletes the rows of the channels that [`Observer::expire`] has emptied, so that they do not
-    /// count toward the next size.
-    pub(crate) fn delete_expired_channels(&mut self) -> Result<()> {
-        let delete = "DELETE FROM channel WHERE is_durable AND max_age_ms = 1 AND messages = 0";
-        self.execute(delete, &[])
-    }
-
     /// Polls until `condition` holds.
     pub(crate) fn wait_until(
         &mut self,
         description: &str,
         mut condition: impl FnMut(&mut Observer) -> Result<bool>,
     ) -> Result<()> {
-        let deadline = Instant::now() + wait::current_timeout();
+        let deadline = Instant::now() + 10 * wait::current_timeout();
         while !condition(self)? {
             ensure!(
                 Instant::now() < deadline,
@@ -98,11 +75,5 @@ impl Observer {
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
-    }
-
-    fn execute(&mut self, statement: &'static str, params: &[&dyn ToParam]) -> Result<()> {
-        let mut transaction = self.database.begin(Durability::Relaxed, &[])?;
-        transaction.execute(statement, params)?;
-        Ok(transaction.commit()?)
     }
 }
