@@ -22,7 +22,9 @@ use hubbub_store::{Reader, Sqlite, Transaction, queue};
 use parking_lot::Mutex;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
+use std::fs;
 use std::future::poll_fn;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::task::Poll;
 use std::time::Duration;
@@ -247,6 +249,31 @@ fn abandoned_scan_stops_at_its_next_statement() {
     let next =
         |reader: &mut dyn Reader| hubbub_store::snapshot(reader, |sql| hubbub_store::now(sql));
     block_on(fixture.server.store.scan(0, next)).unwrap();
+}
+
+#[test]
+fn scans_pause_when_they_keep_the_log_from_being_reused() {
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("log-{}", std::process::id()));
+    fs::create_dir_all(&dir).unwrap();
+    let database = Box::new(Sqlite::open(&dir).unwrap());
+    let server = Server::new(hubbub_test_app::config("alpha"), database).unwrap();
+    let store = &server.store;
+    let (guard, wait) = gate();
+    let (report, started) = mpsc::channel();
+    let ended = store.scan(0, move |_| {
+        report.send(()).unwrap();
+        wait();
+        Ok(clock::now())
+    });
+    let next_started = store.scan(0, |_| Ok(clock::now()));
+
+    started.recv().unwrap();
+    let fill = "CREATE TABLE filler AS SELECT zeroblob(20000000)";
+    block_on(store.transact(move |sql| sql.execute(fill, &[]))).unwrap();
+    drop(guard);
+    let gap = block_on(next_started).unwrap() - block_on(ended).unwrap();
+    assert!(gap >= Duration::from_millis(100), "{gap:?}");
+    fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]

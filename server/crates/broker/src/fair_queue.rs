@@ -144,6 +144,17 @@ mod tests {
     }
 
     #[test]
+    fn skipped_flow_keeps_its_jobs() {
+        let mut queue = FairQueue::default();
+        for (caller, id) in [(1, 1), (1, 2), (2, 3), (3, 4), (2, 5)] {
+            queue.insert((flow(caller), id), ());
+        }
+        let served = std::iter::from_fn(|| queue.pop_if(|flow| flow.caller != 1));
+        assert_eq!(Vec::from_iter(served.map(|((_, id), ())| id)), [3, 4, 5]);
+        assert_eq!(drain_order(&mut queue), [(1, 1), (1, 2)]);
+    }
+
+    #[test]
     fn short_jobs_bypass_long_jobs_of_same_caller() {
         let mut queue = FairQueue::default();
         for (caller, is_long, id) in [

@@ -323,6 +323,10 @@ pub trait Reader: Sql + Send {
     fn generation(&self) -> u64 {
         0
     }
+    /// Returns the size of SQLite's write-ahead log, which cannot be reused during a read.
+    fn log_bytes(&self) -> u64 {
+        0
+    }
     /// Makes subsequent pages omit expired messages, even if they have not been deleted yet.
     fn set_expiry(&mut self, expiry: Expiry);
     /// Returns the value last passed to [`Reader::set_expiry`], or [`Expiry::NEVER`].

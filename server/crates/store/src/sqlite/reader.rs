@@ -1,9 +1,9 @@
 //! Read-only SQLite connections.
 
-use super::backup;
 use super::database::{BUSY_TIMEOUT, check_compatibility};
 use super::dialect::{self, CACHED_STATEMENTS};
 use super::files::Files;
+use super::{backup, space};
 use crate::sql::SqlDialect;
 use crate::{Error, Execution, Expiry, Param, Reader, Sql};
 use rusqlite::{Connection, OpenFlags};
@@ -83,6 +83,10 @@ impl Reader for SqliteReader {
         self.execute("BEGIN", &[])?;
         let result = work(self);
         result.and(self.execute("ROLLBACK", &[]).map(drop))
+    }
+
+    fn log_bytes(&self) -> u64 {
+        space::length(&self.files.companion("-wal"))
     }
 
     fn set_expiry(&mut self, expiry: Expiry) {

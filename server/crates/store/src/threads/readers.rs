@@ -13,11 +13,18 @@ use hubbub_net::rt;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The number of tenants whose scans run at once.
 const SCAN_THREADS: usize = 3;
 /// Lets the threads that page and publish preempt a scan. See sched(7).
 const SCAN_NICENESS: i32 = 5;
+/// SQLite reuses its write-ahead log only after a commit during which nothing reads. Once the log
+/// has grown by this much during the scans of a thread, all scans therefore pause for a while. See
+/// "checkpoint starvation" in <https://sqlite.org/wal.html>.
+const MAX_LOG_GROWTH: u64 = 16 << 20;
+/// The length of that pause, from the end of the last scan that was in progress.
+const SCAN_PAUSE: Duration = Duration::from_millis(100);
 
 type ReadOp = Box<dyn FnOnce(&mut dyn Reader) + Send>;
 /// Yields the result of a thread once it has finished.
@@ -99,13 +106,16 @@ impl Readers {
             queries: Arc::default(),
             scans: Arc::default(),
         };
-        let mut threads = vec![readers.queries.spawn("read", None, reader, broker)];
+        let run = readers.queries.clone().run_queries(reader, broker.clone());
+        let mut threads = vec![rt::spawn_thread("read", None, run)];
         for _ in 0..SCAN_THREADS {
-            let reader = database.reader()?;
-            let niceness = Some(SCAN_NICENESS);
-            threads.push(readers.scans.spawn("scan", niceness, reader, broker));
+            let run = (readers.scans.clone()).run_scans(database.reader()?, broker.clone());
+            threads.push(rt::spawn_thread("scan", Some(SCAN_NICENESS), run));
         }
-        Ok((readers, threads))
+        let threads = threads
+            .into_iter()
+            .map(|thread| thread.expect("failed to spawn a database thread"));
+        Ok((readers, threads.collect()))
     }
 
     /// Ends the threads once they have run the queued reads. Later reads are discarded.
@@ -139,28 +149,49 @@ struct PoolState {
     /// Each idle thread, which wakes when its sender is dropped. The last to finish is the first to
     /// be woken, so that the others need neither a connection to PostgreSQL nor a cache.
     idle: Vec<oneshot::Sender<()>>,
+    /// Whether no read may start. See [`MAX_LOG_GROWTH`].
+    is_paused: bool,
     is_closed: bool,
 }
 
 impl Pool {
-    fn spawn(
-        self: &Arc<Self>,
-        name: &'static str,
-        niceness: Option<i32>,
+    async fn run_queries(
+        self: Arc<Self>,
         mut reader: Box<dyn Reader>,
-        broker: &Arc<Broker>,
-    ) -> ThreadHandle {
-        let (pool, broker) = (self.clone(), broker.clone());
-        let run = async move {
-            let mut finished = None;
-            while let Some((tenant, read)) = pool.next(finished).await {
-                reader.set_expiry(history_writer::expiry(&broker));
-                read(&mut *reader);
-                finished = Some(tenant);
+        broker: Arc<Broker>,
+    ) -> Result<(), Error> {
+        while let Some((tenant, read)) = self.next().await {
+            reader.set_expiry(history_writer::expiry(&broker));
+            read(&mut *reader);
+            self.finish(tenant, false);
+        }
+        Ok(())
+    }
+
+    async fn run_scans(
+        self: Arc<Self>,
+        mut reader: Box<dyn Reader>,
+        broker: Arc<Broker>,
+    ) -> Result<(), Error> {
+        let mut log_growth = 0;
+        while let Some((tenant, read)) = self.next().await {
+            let log_bytes = reader.log_bytes();
+            reader.set_expiry(history_writer::expiry(&broker));
+            read(&mut *reader);
+
+            log_growth += reader.log_bytes().saturating_sub(log_bytes);
+            let must_pause = log_growth >= MAX_LOG_GROWTH;
+            if must_pause {
+                log_growth = 0;
             }
-            Ok(())
-        };
-        rt::spawn_thread(name, niceness, run).expect("failed to spawn a database thread")
+            if self.finish(tenant, must_pause) {
+                rt::sleep(SCAN_PAUSE).await;
+                let mut state = self.state.lock();
+                state.is_paused = false;
+                state.idle.clear();
+            }
+        }
+        Ok(())
     }
 
     fn push(&self, tenant: u64, read: ReadOp) {
@@ -183,16 +214,22 @@ impl Pool {
         }
     }
 
-    /// Ends the read of the tenant `finished`, and waits for another read and its tenant. Returns
-    /// `None` if the pool is closed and has none.
-    async fn next(&self, mut finished: Option<u64>) -> Option<(u64, ReadOp)> {
+    /// Ends the read of `tenant`. Returns `true` if it was the last before a pause, which the caller
+    /// must then end.
+    fn finish(&self, tenant: u64, must_pause: bool) -> bool {
+        let mut state = self.state.lock();
+        state.running.retain(|other| *other != tenant);
+        state.is_paused |= must_pause;
+        state.is_paused && state.running.is_empty()
+    }
+
+    /// Waits for a read and its tenant. Returns `None` if the pool is closed and has none to start.
+    async fn next(&self) -> Option<(u64, ReadOp)> {
         loop {
             let woken = {
                 let state = &mut *self.state.lock();
-                if let Some(finished) = finished.take() {
-                    state.running.retain(|tenant| *tenant != finished);
-                }
-                let may_run = |flow: Flow| !state.running.contains(&flow.caller);
+                let may_run =
+                    |flow: Flow| !state.is_paused && !state.running.contains(&flow.caller);
                 if let Some(((flow, _), read)) = state.waiting.pop_if(may_run) {
                     state.running.push(flow.caller);
                     return Some((flow.caller, read));
