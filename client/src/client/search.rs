@@ -69,7 +69,8 @@ impl SearchBuilder<'_> {
         self.set("limit", limit)
     }
 
-    /// Returns one page of matches, newest first.
+    /// Returns one page of matches, newest first. The hub limits its work for each page, so even an
+    /// empty one can have a next.
     ///
     /// # Errors
     /// Returns [`Error::Rejected`] if an argument is invalid or the database is unavailable.

@@ -9,15 +9,76 @@ use hubbub_store::sql::SqlDialect;
 use hubbub_store::{
     BatchSize, Database, Durability, Error, Execution, Expiry, Param, Payload, Reader, Record, Sql,
 };
-use hubbub_tests::{Backend, Client, Storage, on_every_store, wait};
+use hubbub_tests::{
+    Backend, Client, Encoding, Hub, Program, Storage, hubbub, on_every_store, wait,
+};
 use serde_json::json;
 
 on_every_store!(
     search_finds_what_the_caller_may_read,
     results_do_not_depend_on_what_is_indexed,
+    long_search_is_split_at_readable_messages,
     queries_find_what_operators_type,
     index_keeps_every_message_that_matches,
 );
+
+fn long_search_is_split_at_readable_messages(storage: &Storage) {
+    wait::allow_long_operations();
+    let mut team = Team::start(storage, 1);
+    let mut ann = team.add("ann");
+    team.run("account add eve can=read=ops");
+    let mut eve = team.login("eve", 0);
+    team.run("create ops keep=30d");
+    // Long messages use up the budget of a request in a few dozen.
+    let near_miss = format!("connection was refused {}", "x".repeat(60_000));
+    publish(&mut ann, "ops", "connection refused");
+    let ids = Vec::from_iter((0..80).map(|_| publish(&mut ann, "ops", &near_miss)));
+
+    let mut pages = || {
+        let mut pages = Vec::new();
+        let mut before = json!(null);
+        loop {
+            let search =
+                json!({"op": "search", "text": "\"connection refused\"", "before": before});
+            let page = eve.call_json(search).json().clone();
+            before = page["next"].clone();
+            pages.push((texts(&page), before.as_str().map(str::to_owned)));
+            if before.is_null() {
+                return pages;
+            }
+        }
+    };
+    let alone = pages();
+    let [(first, Some(next)), .., (last, None)] = &alone[..] else {
+        panic!("{alone:?}");
+    };
+    assert!(first.is_empty() && ids.contains(next), "{alone:?}");
+    assert_eq!(last, &["connection refused"]);
+
+    for _ in 0..90 {
+        publish(&mut ann, "secret", &near_miss);
+    }
+    assert_eq!(pages(), alone);
+}
+
+#[test]
+fn clients_go_on_after_an_empty_page() {
+    let hub = Hub::with(["--keep", "ops=30d"]);
+    let mut client = hub.client(Encoding::Json);
+    let near_miss = format!("connection was refused {}", "x".repeat(60_000));
+    publish(&mut client, "ops", "connection refused by db7");
+    for _ in 0..80 {
+        publish(&mut client, "ops", &near_miss);
+    }
+
+    let phrase = "\"connection refused\"";
+    let summary = hub.client(Encoding::Text).call(&format!("search {phrase}"));
+    assert!(summary.lines()[0].contains("searched back to"));
+    assert!(hubbub(&hub, ["search", phrase]).ok().contains("db7"));
+    let mut chat = Program::hubbub(&hub, ["--plain"]);
+    chat.feed(format!("/search {phrase}\n"));
+    assert!(chat.finish().ok().contains("db7"));
+}
 
 fn search_finds_what_the_caller_may_read(storage: &Storage) {
     let mut team = Team::start(storage, 2);

@@ -23,7 +23,7 @@ use futures::{FutureExt, TryFutureExt};
 use hubbub_client::direct::is_direct_channel;
 use hubbub_client::notification::TYPED;
 use hubbub_client::people::InviteInfo;
-use hubbub_client::reply::MsgReply;
+use hubbub_client::reply::{MsgReply, SearchReply};
 use hubbub_client::{
     Client, DenialReason, Error, Event, MessageId, Options, ProtocolError, Requests, Subscription,
 };
@@ -509,6 +509,16 @@ impl ChatSession {
                         .url
                         .get_or_insert_with(|| link::invitation(&client.addr(), &reply.token));
                     to_raw_value(&reply).map_err(|e| Error::BadReply(e.to_string()))?
+                }
+                Op::Search => {
+                    let mut page: SearchReply = client.command("search", &command.args).await?;
+                    while let (Some(next), []) = (page.next, &page.messages[..]) {
+                        command
+                            .args
+                            .insert("before".into(), next.to_string().into());
+                        page = client.command("search", &command.args).await?;
+                    }
+                    to_raw_value(&page).map_err(|e| Error::BadReply(e.to_string()))?
                 }
                 _ => client.command(command.name, &command.args).await?,
             };

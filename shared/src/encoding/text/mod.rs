@@ -423,7 +423,11 @@ fn search_rows(found: &SearchReply, rows: &mut RowWriter<'_>) -> String {
     if found.incomplete {
         summary.push_str("; the newest messages may be missing");
     }
-    summary + &prefixed("; continue with before=", found.next)
+    if let Some(next) = found.next {
+        let time = (rows.format_time)(next.timestamp());
+        summary += &format!("; searched back to {time}; continue with before={next}");
+    }
+    summary
 }
 
 /// Appends a request to a service provider.
