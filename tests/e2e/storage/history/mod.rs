@@ -1,6 +1,7 @@
 //! Message history: durability, cursors, retention and exports.
 
-pub(crate) mod cursors;
+pub(crate) mod backward;
+mod cursors;
 pub(crate) mod durable;
 pub(crate) mod exports;
 pub(crate) mod reads;
