@@ -17,6 +17,7 @@ use std::cell::Cell;
 on_every_store!(
     replay_examines_few_channels_per_message,
     selective_replay_examines_only_its_prefixes,
+    replay_of_a_few_channels_does_not_scan_the_others,
     replay_pages_are_full_and_omit_no_messages,
     messages_expire_by_their_timestamps,
     one_cleanup_expires_hundreds_of_channels,
@@ -65,6 +66,14 @@ fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
 /// Replays the non-durable messages in pages of 20. Returns their sequence numbers, and how many
 /// times a channel name was passed to `accept`.
 fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
+    replay_in_pages(reader, 20, accept)
+}
+
+fn replay_in_pages(
+    reader: &mut dyn Reader,
+    max_messages: usize,
+    accept: impl Fn(&str) -> bool,
+) -> (Vec<u64>, usize) {
     let mut seqs = Vec::new();
     let examined = Cell::new(0);
     let mut after = Some(Hlc::ZERO);
@@ -79,7 +88,7 @@ fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, 
             names: None,
             prefixes: &[],
             accept,
-            max_messages: 20,
+            max_messages,
             max_bytes: 1 << 20,
         };
         let page = history::read(reader, &query).unwrap();
@@ -161,6 +170,21 @@ fn selective_replay_examines_only_its_prefixes(storage: &Storage) {
     }
     assert_eq!(seqs, Vec::from_iter((0..6_000).step_by(100)));
     assert!(examined.get() < 1_000, "{examined:?}");
+}
+
+fn replay_of_a_few_channels_does_not_scan_the_others(storage: &Storage) {
+    let mut database = storage.open("alpha");
+    // The quiet channels have a twentieth of the messages, which is enough to fill part of a page.
+    let message = |seq: u64| match seq % 20 {
+        0 => (format!("quiet.{}", seq / 20 % 4), record(seq)),
+        _ => ("busy".to_owned(), record(seq)),
+    };
+    save(&mut *database, &(0..2_000).map(message).collect::<Vec<_>>());
+
+    let mut reader = database.reader().unwrap();
+    let (seqs, examined) = replay_in_pages(&mut *reader, 100, |name| name.starts_with("quiet."));
+    assert_eq!(seqs, Vec::from_iter((0..2_000).step_by(20)));
+    assert!(examined < 1_000, "{examined}");
 }
 
 fn replay_pages_are_full_and_omit_no_messages(storage: &Storage) {

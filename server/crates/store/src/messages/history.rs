@@ -461,9 +461,19 @@ impl PageSearch<'_> {
         let previous_len = self.found.len();
         let max_messages = self.query.max_messages;
         let mut end = self.scan_repeatedly(source, select, after, &[])?;
+        let matches = self.found.len() - previous_len;
+
+        // A few channels are cheap to search, so scan on only if they have much of the history.
+        if end.is_some()
+            && matches <= max_messages / 2
+            && self.channels.list_more(self.sql, 1 + max_messages / 8)?
+        {
+            self.found.truncate(previous_len);
+            return Ok(false);
+        }
 
         // If matches are rare, scan and list in turns, and use whichever finishes first.
-        let is_sparse = self.found.len() - previous_len <= SCAN_FACTOR + max_messages / 16;
+        let is_sparse = matches <= SCAN_FACTOR + max_messages / 16;
         while let Some(after) = end
             && is_sparse
             && self.found.len() - previous_len <= max_messages
