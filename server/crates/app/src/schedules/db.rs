@@ -54,13 +54,26 @@ pub fn has_other_owners(sql: &mut dyn Sql, channel: &str, owner: &str) -> Result
 }
 
 /// Returns up to `limit` schedules after a [`ScheduleSummary::cursor`], excluding any that are
-/// currently being published.
+/// currently being published. If the caller needs only those of `channel`, others may be left out.
 pub fn summaries(
     sql: &mut dyn Sql,
     queue: QueueId,
+    channel: Option<&str>,
     after: (Timestamp, i64),
     limit: usize,
 ) -> Result<Vec<ScheduleSummary>, Error> {
+    // The index by channel is unordered, and also has the backlogs of work queues and routes.
+    let has_many_jobs = "SELECT 1 FROM job WHERE channel = $1 LIMIT 1 OFFSET $2";
+    if let Some(channel) = channel
+        && !sql.exists(has_many_jobs, &[&channel, &limit])?
+    {
+        // `queue + 0` stops the planner from choosing the index by due time.
+        let select = "SELECT due_ms, id, channel, bytes FROM job
+            WHERE channel = $5 AND queue + 0 = $1 AND (due_ms, id) > ($2, $3)
+                AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";
+        return sql.query(select, &[&queue, &after.0, &after.1, &limit, &channel]);
+    }
+
     let select =
         "SELECT due_ms, id, channel, bytes FROM job WHERE queue = $1 AND (due_ms, id) > ($2, $3)
         AND NOT (is_leased AND due_ms > now_ms()) ORDER BY due_ms, id LIMIT $4";

@@ -165,13 +165,14 @@ fn check_key(key: &str) -> Result<&str> {
 
 pub(super) async fn schedules(call: Arc<OwnedCall>) -> Result<Reply> {
     let pattern = optional_pattern(&call.command(), "match")?;
+    let channel = only_channel(pattern.as_slice());
     let visibility = call.visibility();
     let filter = move |channel: &str| {
         pattern.as_ref().is_none_or(|it| it.matches(channel))
             && visibility.includes(SubjectKind::Channel, channel)
     };
     let capacity = call.client.outbox.reply_capacity();
-    let list = list(&call.server, filter, capacity, call.tenant());
+    let list = list(&call.server, channel, filter, capacity, call.tenant());
     call.wait(list).await?.map(Reply::Schedules)
 }
 
@@ -188,18 +189,29 @@ pub async fn list_scheduled(
     let client = caller.client()?;
     let access = server.access.clone();
     let login = caller.login.clone();
+    let channel = only_channel(&patterns);
     let filter = move |channel: &str| {
         let is_match = |pattern| access.private.matches(pattern, channel);
         patterns.iter().any(is_match) && access.may(login.as_deref(), Permission::Read, channel)
     };
     let capacity = client.outbox.reply_capacity() / 2;
-    list(server, filter, capacity, client.tenant()).await
+    list(server, channel, filter, capacity, client.tenant()).await
+}
+
+/// Returns the channel that `patterns` name, if they can match no other.
+fn only_channel(patterns: &[Pattern]) -> Option<String> {
+    match patterns {
+        [pattern] if !pattern.has_wildcards() => Some(pattern.as_str().to_owned()),
+        _ => None,
+    }
 }
 
 /// Lists the schedules whose channels pass `filter`, up to a total of `capacity` bytes.
-/// Filtered-out schedules do not count toward any limit.
+/// Filtered-out schedules do not count toward any limit. `channel` is the only one that can pass
+/// the filter, if that is known.
 async fn list(
     server: &Server,
+    channel: Option<String>,
     filter: impl Fn(&str) -> bool + Clone + Send + 'static,
     mut capacity: usize,
     tenant: Tenant,
@@ -214,7 +226,7 @@ async fn list(
         let max_bytes = capacity.min(PAGE_BYTES);
         let read = server
             .schedules
-            .page(after, filter.clone(), max_bytes, tenant);
+            .page(after, channel.clone(), filter.clone(), max_bytes, tenant);
         let (page, next) = read.await?;
         cursor = next;
         for row in page.into_iter().filter_map(|it| to_row(it, server)) {

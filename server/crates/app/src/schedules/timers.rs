@@ -263,10 +263,11 @@ impl Schedules {
     /// time, and the next cursor if more may follow.
     ///
     /// The page may be empty. It ends with the first schedule that brings its size above
-    /// `max_bytes`.
+    /// `max_bytes`. `channel` is the only one that can pass the filter, if that is known.
     pub async fn page(
         &self,
         cursor: (Timestamp, i64),
+        channel: Option<String>,
         filter: impl Fn(&str) -> bool + Send + 'static,
         max_bytes: usize,
         tenant: Tenant,
@@ -275,7 +276,7 @@ impl Schedules {
             let Some(queue) = queue::find(sql, db::QUEUE)? else {
                 return Ok((Vec::new(), None));
             };
-            let summaries = db::summaries(sql, queue, cursor, PAGE_SIZE)?;
+            let summaries = db::summaries(sql, queue, channel.as_deref(), cursor, PAGE_SIZE)?;
             let mut next = summaries.get(PAGE_SIZE - 1).map(|last| last.cursor);
             let mut ids = Vec::new();
             let mut bytes = 0;
