@@ -163,14 +163,14 @@ fn random_reading() -> Value {
     reading
 }
 
-/// Sets the clock forward or back, now and then. Returns `true` if it went forward.
-fn step_clock_at_times(world: &World) -> bool {
+/// Sets the clock forward or back, now and then. Returns the step in seconds, or else 0.
+fn step_clock_at_times(world: &World) -> i64 {
     let steps_s = [-7200, -90, 90, 7200];
     let Some(step_s) = steps_s.get(fastrand::usize(..12 * steps_s.len())) else {
-        return false;
+        return 0;
     };
     world.jump_clock(*step_s);
-    *step_s > 0
+    *step_s
 }
 
 #[test]
@@ -191,10 +191,14 @@ fn monitor_is_up_only_with_fresh_good_values() {
                     latest.insert(field, (value.clone(), now_s + EVERY_S));
                 }
             }
-            // A step forward is an outage, which excuses a report while the device reconnects.
-            if step_clock_at_times(world) {
-                for (_, fresh_until_s) in latest.values_mut() {
+            let step_s = step_clock_at_times(world);
+            for (_, fresh_until_s) in latest.values_mut() {
+                if step_s > 0 {
+                    // That is an outage, which excuses a report while the device reconnects.
                     *fresh_until_s = now_s + 120 + 2 * EVERY_S;
+                } else if step_s < 0 && *fresh_until_s >= now_s {
+                    // A report that is now in the future counts as one of this moment.
+                    *fresh_until_s = (*fresh_until_s).max(now_s + EVERY_S);
                 }
             }
             world.advance(PAUSE_S * SECOND - SECOND / 2);
