@@ -119,8 +119,10 @@ pub(super) fn read(
 
 /// Returns the channels that lack facts from `start` on, each with the time until which they do.
 pub(super) fn gaps(sql: &mut dyn Sql, start: Timestamp) -> Result<Vec<(String, Timestamp)>, Error> {
-    let select = "SELECT channel, max(at_ms) FROM alert_fact WHERE kind = 'gap' AND at_ms >= $1
-        GROUP BY channel";
+    // `|| ''` keeps SQLite from reading all facts through the index of channels.
+    let select =
+        "SELECT channel || '', max(at_ms) FROM alert_fact WHERE kind = 'gap' AND at_ms >= $1
+        GROUP BY 1";
     sql.query(select, &[&start])
 }
 

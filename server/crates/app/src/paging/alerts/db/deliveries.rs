@@ -234,8 +234,9 @@ pub fn latest_sent_page(
     alert: AlertId,
     destination: QueueId,
 ) -> Result<Option<i64>, Error> {
+    // `+ 0` keeps SQLite from reading all of the destination's rows.
     let select = "SELECT max(id) FROM alert_delivery
-        WHERE alert = $1 AND destination = $2 AND step >= 0 AND state IN ('accepted', 'waiting')";
+        WHERE alert = $1 AND destination + 0 = $2 AND step >= 0 AND state IN ('accepted', 'waiting')";
     sql.query_one(select, &[&alert, &destination])
 }
 
