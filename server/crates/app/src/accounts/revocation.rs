@@ -83,7 +83,7 @@ pub(super) fn write(
     }
     for (key, rotation) in &table.rotations {
         if comparison.table.rotation(key) != Some(rotation) {
-            oncall::db::set_rotation(sql, key, Some(&to_json(rotation)))?;
+            oncall::db::set_rotation(sql, key, Some(&to_json(rotation)), &[">"])?;
             hand_over::expedite(sql, key)?;
             consequences.wakeups.add_queue(alerts::db::TIMER_QUEUE);
         }

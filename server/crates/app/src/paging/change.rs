@@ -19,7 +19,7 @@ use crate::context::{OwnedCall, Result, SqlResult};
 use hubbub_net::rt;
 use hubbub_notify::{Target, new_signing_secret};
 use hubbub_shared::Timestamp;
-use hubbub_shared::names::{Pattern, fold_case};
+use hubbub_shared::names::fold_case;
 use hubbub_shared::protocol::command::Command;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::feedback::{Feedback, Warning};
@@ -76,8 +76,6 @@ pub(super) async fn change<T: Send + 'static>(
 ) -> Result<Changed<T>> {
     // This also seeds the generator of webhook secrets, off the executor.
     let keys = rt::unblock(SigningKeys::generate).await;
-    // `>` does not match the channel of the hub's own alerts. The next self-check replans those.
-    let ordinary_alerts = [Pattern::parse(">")?];
     let write = call.transact(move |sql, call| {
         let sql = call.lock_hub(sql)?;
         let now = hubbub_store::now(sql)?;
@@ -96,10 +94,12 @@ pub(super) async fn change<T: Send + 'static>(
         };
         let value = work(&mut draft)?;
 
-        // Replanning all alerts is expensive, so only an admin's change triggers it at once. After
+        // Replanning many alerts is expensive, so only an admin's change triggers it at once. After
         // a member's change, the self-check does it at a limited rate.
         if call.is_admin() && !draft.audit_entries.is_empty() {
-            alerts::db::expedite_timers(draft.sql, &ordinary_alerts)?;
+            let version = destinations::version(draft.sql)?;
+            let affected = destinations::affected_between(draft.sql, table.version, Some(version))?;
+            alerts::db::expedite_timers(draft.sql, &affected)?;
         }
         let observations = Observations::load(draft.sql, &call.server.access)?;
         let tables = (table, draft.table);
@@ -270,7 +270,9 @@ impl Draft<'_> {
     ) -> SqlResult<()> {
         if !self.is_dry_run {
             let json = policy.as_ref().map(to_json);
-            oncall::db::set_policy(self.sql, &fold_case(name), json.as_deref())?;
+            let versions = self.table.policies.get(name).into_iter().chain(&policy);
+            let channels = Vec::from_iter(versions.flat_map(Policy::patterns));
+            oncall::db::set_policy(self.sql, &fold_case(name), json.as_deref(), &channels)?;
             let recipients = policy.iter().flat_map(Policy::recipients);
             for rotation in recipients.filter_map(Recipient::rotation) {
                 hand_over::expedite(self.sql, &fold_case(rotation))?;
@@ -302,7 +304,11 @@ impl Draft<'_> {
     ) -> SqlResult<()> {
         let key = fold_case(name);
         if !self.is_dry_run {
-            oncall::db::set_rotation(self.sql, &key, rotation.as_ref().map(to_json).as_deref())?;
+            let json = rotation.as_ref().map(to_json);
+            let policies = self.table.policies.iter();
+            let users = policies.filter(|policy| policy.uses_rotation(name));
+            let channels = Vec::from_iter(users.flat_map(Policy::patterns));
+            oncall::db::set_rotation(self.sql, &key, json.as_deref(), &channels)?;
             hand_over::expedite(self.sql, &key)?;
         }
         self.audit(format!("rotation/{name}"), change.to_owned());

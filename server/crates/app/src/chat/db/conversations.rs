@@ -160,7 +160,7 @@ fn invalidate_contacts(sql: &mut dyn HubLock, account: &str, channel: &str) -> R
     if contacts.is_empty() {
         return Ok(());
     }
-    destinations::bump_version(sql, &contacts)
+    destinations::bump_version_for(sql, &contacts, &[channel])
 }
 
 /// Advances a read marker to `id`. Returns `false` if it is there or beyond already, or if the

@@ -11,6 +11,7 @@ use super::watchdog::{self, Watchdog, WatchdogUrl};
 use crate::context::{Result, Server};
 use crate::paging::alerts;
 use crate::paging::delivery::commands::providers;
+use crate::paging::delivery::db::destinations;
 use hubbub_broker::quota::{Tenant, memory};
 use hubbub_cluster::discovery::db::redundancy::{self, Sighting};
 use hubbub_net::rt;
@@ -89,7 +90,7 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
             // A change may have solved a problem, so the hub's own alerts look for new recipients
             // only after a check. They do so even if the check has failed, because a needless page
             // is better than a missed one.
-            if current != applied && expedite_alerts(&server, HUB_ALERTS).await.is_ok() {
+            if current != applied && expedite_own_alerts(&server).await.is_ok() {
                 applied = current;
             }
             result
@@ -106,49 +107,58 @@ pub(crate) async fn run(server: Arc<Server>, watchdog: Option<WatchdogUrl>) {
     }
 }
 
-/// Returns a value that changes with the routes, the contact methods, the policies and the
-/// permissions.
-fn configuration_version(server: &Server) -> impl Copy + Eq + use<> {
+/// Returns the version of the routes, contact methods and policies, and that of the permissions.
+fn configuration_version(server: &Server) -> (Option<i64>, u32) {
     let table = server.delivery.table();
     (table.version, server.access.rules_version())
 }
 
-/// Makes the open alerts, except the hub's own, plan their pages again after any change of the
-/// configuration, because it may have left them without a recipient, or given them one.
+/// Makes alerts, except the hub's own, plan their pages again after a change of the configuration that
+/// may have left them without a recipient, or given them one.
 async fn follow_configuration(server: Arc<Server>) {
     let mut applied = None;
     while !server.broker.is_draining() {
-        let current = Some(configuration_version(&server));
-        if current != applied
-            && let Ok(count) = expedite_alerts(&server, ">").await
-        {
-            applied = current;
-            rt::sleep((PAUSE_PER_ALERT * count).saturating_sub(INTERVAL)).await;
+        let current @ (version, permissions) = configuration_version(&server);
+        if applied != Some(current) {
+            // A change of the permissions may affect any alert.
+            let since = applied.filter(|&(_, earlier)| earlier == permissions);
+            let since = since.and_then(|(version, _)| version);
+            let affected = server.store.query(Tenant::default().id, move |sql| {
+                destinations::affected_between(sql, since, version)
+            });
+            if let Ok(patterns) = affected.await
+                && let Ok(count) = expedite_alerts(&server, patterns).await
+            {
+                applied = Some(current);
+                rt::sleep((PAUSE_PER_ALERT * count).saturating_sub(INTERVAL)).await;
+            }
         }
         rt::tick(INTERVAL).await;
     }
 }
 
-/// Makes the timers of the unresolved alerts whose channel matches `pattern` due, unless the hub has
-/// no open alert. Returns an upper bound of their number.
-async fn expedite_alerts(server: &Server, pattern: &str) -> Result<u32> {
+async fn expedite_own_alerts(server: &Server) -> Result<u32> {
+    expedite_alerts(server, vec![Pattern::parse(HUB_ALERTS)?]).await
+}
+
+/// Makes the timers of the unresolved alerts whose channel matches one of `patterns` due. Returns their
+/// number, and writes nothing if there are none.
+async fn expedite_alerts(server: &Server, patterns: Vec<Pattern>) -> Result<u32> {
     let store = &server.store;
-    let counts = store.query(Tenant::default().id, |sql| {
-        alerts::db::count_unresolved(sql)
+    let read = store.query(Tenant::default().id, move |sql| {
+        Ok((alerts::db::matching(sql, &patterns)?.len(), patterns))
     });
-    let [open, acked] = counts.await?;
-    if open == 0 {
-        return Ok(0);
+    let (count, patterns) = read.await?;
+    if count > 0 {
+        let expedite = store.transact_without_fsync(move |sql| {
+            sql.set_urgency(Urgency::Critical)?;
+            let sql = sql.lock_hub()?;
+            alerts::db::expedite_timers(sql, &patterns)
+        });
+        expedite.await?;
+        store.queue(alerts::db::TIMER_QUEUE).wake_consumers();
     }
-    let patterns = [Pattern::parse(pattern)?];
-    let expedite = store.transact_without_fsync(move |sql| {
-        sql.set_urgency(Urgency::Critical)?;
-        let sql = sql.lock_hub()?;
-        alerts::db::expedite_timers(sql, &patterns)
-    });
-    expedite.await?;
-    server.store.queue(alerts::db::TIMER_QUEUE).wake_consumers();
-    Ok((open + acked) as u32)
+    Ok(count as u32)
 }
 
 /// Runs one check. Fails with `storage` if the database cannot be read or written.

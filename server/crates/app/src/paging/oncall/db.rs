@@ -10,11 +10,13 @@ pub(crate) fn policies(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     sql.query("SELECT definition FROM escalation_policy", &[])
 }
 
-/// Creates or replaces an escalation policy, or deletes it if `definition` is `None`.
+/// Creates or replaces an escalation policy, or deletes it if `definition` is `None`. `channels` has
+/// its old and new patterns.
 pub(crate) fn set_policy(
     sql: &mut dyn HubLock,
     name: &str,
     definition: Option<&str>,
+    channels: &[&str],
 ) -> Result<(), Error> {
     let upsert = "INSERT INTO escalation_policy (name, definition) VALUES ($1, $2)
         ON CONFLICT (name) DO UPDATE SET definition = excluded.definition";
@@ -22,7 +24,7 @@ pub(crate) fn set_policy(
         Some(definition) => sql.execute(upsert, &[&name, &definition])?,
         None => sql.execute("DELETE FROM escalation_policy WHERE name = $1", &[&name])?,
     };
-    destinations::bump_version(sql, &[])
+    destinations::bump_version_for(sql, &[], channels)
 }
 
 /// Returns the definitions of all rotations.
@@ -30,11 +32,13 @@ pub(crate) fn rotations(sql: &mut dyn Sql) -> Result<Vec<String>, Error> {
     sql.query("SELECT definition FROM rotation", &[])
 }
 
-/// Creates or replaces a rotation, or deletes it if `definition` is `None`.
+/// Creates or replaces a rotation, or deletes it if `definition` is `None`. `channels` has the patterns
+/// of the policies that name it.
 pub(crate) fn set_rotation(
     sql: &mut dyn HubLock,
     name: &str,
     definition: Option<&str>,
+    channels: &[&str],
 ) -> Result<(), Error> {
     let upsert = "INSERT INTO rotation (name, definition) VALUES ($1, $2)
         ON CONFLICT (name) DO UPDATE SET definition = excluded.definition";
@@ -42,5 +46,5 @@ pub(crate) fn set_rotation(
         Some(definition) => sql.execute(upsert, &[&name, &definition])?,
         None => sql.execute("DELETE FROM rotation WHERE name = $1", &[&name])?,
     };
-    destinations::bump_version(sql, &[])
+    destinations::bump_version_for(sql, &[], channels)
 }

@@ -131,7 +131,7 @@ pub(crate) fn put(sql: &mut dyn HubLock, silence: &Silence) -> Result<(), Error>
             &recurrence.and_then(Result::ok),
         ],
     )?;
-    destinations::bump_version(sql, &[])
+    destinations::bump_version_for(sql, &[], &[&silence.pattern])
 }
 
 /// Deletes a silence, if it exists.
@@ -172,7 +172,8 @@ fn archive(sql: &mut dyn HubLock, deleted: &[Silence]) -> Result<(), Error> {
     let trim = "DELETE FROM past_silence WHERE end_ms <= coalesce(
         (SELECT end_ms FROM past_silence WHERE end_ms > $1 ORDER BY end_ms DESC LIMIT 1 OFFSET $2), $1)";
     sql.execute(trim, &[&window.start, &MAX_PAST_PERIODS])?;
-    destinations::bump_version(sql, &[])
+    let channels = Vec::from_iter(deleted.iter().map(|silence| silence.pattern.as_str()));
+    destinations::bump_version_for(sql, &[], &channels)
 }
 
 /// Deletes the periods of a channel's ended silences.

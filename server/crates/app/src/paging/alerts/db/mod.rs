@@ -20,6 +20,7 @@ use hubbub_store::queue::{self, NewJob};
 use hubbub_store::{Error, FromRow, HubLock, Row, Sql, SqlExt};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::iter;
 use std::time::Duration;
 
 /// The name of the queue of alert timers. A timer's key is the alert's id.
@@ -436,24 +437,46 @@ pub fn set_timer(
     queue::set_timer(sql, TIMER_QUEUE, timer)
 }
 
+/// Returns the ids of the unresolved alerts whose channel matches one of `patterns`.
+pub(crate) fn matching(
+    sql: &mut dyn Sql,
+    patterns: &[Pattern],
+) -> Result<BTreeSet<AlertId>, Error> {
+    let (wildcards, channels): (Vec<_>, Vec<_>) =
+        patterns.iter().partition(|pattern| pattern.has_wildcards());
+    let channels = Vec::from_iter(channels.iter().map(ToString::to_string));
+    let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";
+    let mut ids = BTreeSet::from_iter(sql.query::<AlertId>(select, &[&channels])?);
+
+    // One scan serves all wildcards. The database drops the rows that lack their common prefix.
+    let prefixes = wildcards.iter().map(|pattern| pattern.literal_prefix());
+    let common = prefixes.reduce(|common, prefix| {
+        let equal = iter::zip(common.bytes(), prefix.bytes()).take_while(|(a, b)| a == b);
+        &common[..common.floor_char_boundary(equal.count())]
+    });
+    if let Some(prefix) = common {
+        let select =
+            "SELECT id, channel FROM alert WHERE resolved_ms IS NULL AND strpos(channel, $1) = 1";
+        for (id, channel) in sql.query::<(AlertId, String)>(select, &[&prefix])? {
+            if wildcards.iter().any(|pattern| pattern.matches(&channel)) {
+                ids.insert(id);
+            }
+        }
+    }
+    Ok(ids)
+}
+
 /// Makes the timers of the unresolved alerts whose channel matches one of `patterns` due now.
 ///
 /// Timers that are already due or claimed keep their place in the queue. Otherwise, repeated calls
 /// could postpone them forever.
 pub fn expedite_timers(sql: &mut dyn HubLock, patterns: &[Pattern]) -> Result<(), Error> {
-    let alerts = if patterns.iter().any(Pattern::has_wildcards) {
-        let accept = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
-        most_urgent(sql, usize::MAX, accept)?
-    } else {
-        let channels: Vec<String> = patterns.iter().map(ToString::to_string).collect();
-        let select = "SELECT id FROM alert WHERE channel = ANY($1) AND resolved_ms IS NULL";
-        sql.query(select, &[&channels])?
-    };
-
+    let alerts = matching(sql, patterns)?;
     let keys: Vec<String> = alerts.iter().map(ToString::to_string).collect();
+    // `+ 0` keeps SQLite from reading all timers through the index of due times.
     let update = "UPDATE job SET due_ms = now_ms()
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
-            AND due_ms > now_ms() AND NOT is_leased";
+            AND due_ms + 0 > now_ms() AND NOT is_leased";
     sql.execute(update, &[&TIMER_QUEUE, &keys]).map(drop)
 }
 
@@ -468,14 +491,15 @@ pub fn delete(sql: &mut dyn HubLock, ids: &[AlertId]) -> Result<(), Error> {
         .map(drop)
 }
 
-/// Makes a resolved alert count toward the history of `tenant`.
+/// Makes an alert count toward the history of `tenant`. It must be resolved.
 pub fn transfer_resolved(sql: &mut dyn HubLock, id: AlertId, tenant: Tenant) -> Result<(), Error> {
-    let update = "UPDATE alert SET tenant = $2 WHERE id = $1 AND resolved_ms IS NOT NULL";
+    // With a condition on `resolved_ms`, PostgreSQL may scan the index of all resolved alerts.
+    let update = "UPDATE alert SET tenant = $2 WHERE id = $1";
     sql.execute(update, &[&id, &tenant.to_string()]).map(drop)
 }
 
 /// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last and for
-/// those with pending notifications.
+/// those with pending notifications. The cost is linear in `retained`.
 pub fn trim_resolved(
     sql: &mut dyn HubLock,
     tenant: Option<Tenant>,

@@ -11,11 +11,12 @@ use crate::paging::alerts;
 use crate::paging::alerts::db::TIMER_QUEUE;
 use hubbub_shared::Timestamp;
 use hubbub_shared::duration::DAY;
+use hubbub_shared::names::{HUB_ALERTS, Pattern};
 use hubbub_shared::principal::Principal;
 use hubbub_shared::protocol::conversation::NotifyLevel;
 use hubbub_store::queue::{self, Lease, NewJob, QueueId};
 use hubbub_store::{Error, FromRow, HubLock, Param, Row, Sql, SqlExt, feed};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 /// The name of the queue of timers that purge the deliveries of deleted destinations. A timer's key is
@@ -32,6 +33,9 @@ const FEED: &str = "destinations";
 
 /// The id of a destination, which is also the id of its queue.
 pub type DestinationId = QueueId;
+
+/// What the feed logs about a change: the arguments of [`bump_version_for`].
+type LoggedChange = (Vec<DestinationId>, Vec<String>);
 
 /// The definition of a destination.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -144,8 +148,31 @@ pub fn changed_between(
     from: i64,
     to: i64,
 ) -> Result<Option<Vec<DestinationId>>, Error> {
-    let changes = feed::keys_between::<Vec<DestinationId>>(sql, FEED, from, to)?;
-    Ok(changes.map(|ids| ids.concat()))
+    let changes = feed::keys_between::<LoggedChange>(sql, FEED, from, to)?;
+    Ok(changes.map(|changes| changes.into_iter().flat_map(|(ids, _)| ids).collect()))
+}
+
+/// Returns the patterns of the channels whose alerts must plan their pages again, because of the
+/// changes between two values of [`version`]. That is `>` if the log has no such changes.
+///
+/// No pattern matches the hub's own alerts, which the self-check replans.
+pub(crate) fn affected_between(
+    sql: &mut dyn Sql,
+    from: Option<i64>,
+    to: Option<i64>,
+) -> Result<Vec<Pattern>, Error> {
+    let mut changes = None;
+    if let Some((from, to)) = from.zip(to) {
+        changes = feed::keys_between::<LoggedChange>(sql, FEED, from, to)?;
+    }
+    let channels: BTreeSet<String> = match changes {
+        Some(changes) => changes.into_iter().flat_map(|(_, names)| names).collect(),
+        None => BTreeSet::from([">".to_owned()]),
+    };
+    let patterns = channels.iter().flat_map(|name| Pattern::parse(name));
+    Ok(patterns
+        .filter(|pattern| !pattern.matches(HUB_ALERTS))
+        .collect())
 }
 
 /// Returns all destinations.
@@ -242,7 +269,8 @@ pub fn create(sql: &mut dyn HubLock, destination: &Definition) -> Result<Destina
             &destination.is_verified,
         ],
     )?;
-    bump_version(sql, &[id])?;
+    let channels = alert_scope(&destination.source, &destination.person);
+    bump_version_for(sql, &[id], channels.as_slice())?;
     Ok(id)
 }
 
@@ -313,10 +341,13 @@ pub fn delete(sql: &mut dyn HubLock, ids: &[DestinationId]) -> Result<(), Error>
     }
 
     sql.request_scrub();
-    let delete = "DELETE FROM destination WHERE queue = ANY($1) RETURNING queue, source";
-    let mut deleted: Vec<(DestinationId, Option<String>)> = sql.query(delete, &[&ids])?;
+    let delete = "DELETE FROM destination WHERE queue = ANY($1) RETURNING queue, source, person";
+    let mut deleted: Vec<(DestinationId, Option<String>, Option<String>)> =
+        sql.query(delete, &[&ids])?;
     deleted.sort();
-    for (id, source) in deleted {
+    let mut channels = Vec::new();
+    for (id, source, person) in &deleted {
+        channels.extend(alert_scope(source, person));
         let timer = NewJob {
             key: Some(&id.to_string()),
             metadata: source.as_deref().unwrap_or_default(),
@@ -325,7 +356,16 @@ pub fn delete(sql: &mut dyn HubLock, ids: &[DestinationId]) -> Result<(), Error>
         queue::set_timer(sql, PURGE_QUEUE, timer)?;
     }
     alerts::db::cancel_deliveries(sql, ids)?;
-    bump_version(sql, ids)
+    bump_version_for(sql, ids, &channels)
+}
+
+/// Returns the pattern of the channels whose alerts depend on whether a destination exists. An outside
+/// target has none, because it comes and goes with a change of the policy that names it.
+fn alert_scope<'a>(source: &'a Option<String>, person: &Option<String>) -> Option<&'a str> {
+    match person {
+        Some(_) => Some(">"),
+        None => source.as_deref(),
+    }
 }
 
 /// Deletes an account's contact methods, and makes `new_author` the author of the other
@@ -642,8 +682,9 @@ pub fn record_error(
     is_outage: bool,
     pause: Duration,
 ) -> Result<(), Error> {
+    // `+ 0` keeps SQLite from reading all timers through the index of due times.
     let escalate = "UPDATE job SET due_ms = now_ms()
-        WHERE queue = (SELECT id FROM queue WHERE name = $2) AND due_ms > now_ms() AND NOT is_leased
+        WHERE queue = (SELECT id FROM queue WHERE name = $2) AND due_ms + 0 > now_ms() AND NOT is_leased
             AND key IN (SELECT CAST(alert AS TEXT) FROM alert_delivery
                 WHERE destination = (SELECT queue FROM destination
                         WHERE queue = $1 AND NOT (is_failing AND error_ms + $3 > now_ms()))
@@ -717,12 +758,23 @@ pub fn ensure_signing_key(sql: &mut dyn HubLock, name: &str, secret: &str) -> Re
     }
     let insert = "INSERT INTO signing_key (name, secret) VALUES ($1, $2)";
     sql.execute(insert, &[&name, &secret])?;
-    bump_version(sql, &[])
+    bump_version_for(sql, &[], &[])
 }
 
-/// Advances [`version`], and logs the destinations that have `changed`.
+/// Like [`bump_version_for`], for a change that may affect the alerts of any channel.
 pub(crate) fn bump_version(sql: &mut dyn HubLock, changed: &[DestinationId]) -> Result<(), Error> {
-    feed::record(sql, FEED, Some(serde_json::json!(changed).to_string())).map(drop)
+    bump_version_for(sql, changed, &[">"])
+}
+
+/// Advances [`version`]. Logs the destinations that have `changed`, and the patterns of the `channels`
+/// whose alerts the change may affect.
+pub(crate) fn bump_version_for(
+    sql: &mut dyn HubLock,
+    changed: &[DestinationId],
+    channels: &[&str],
+) -> Result<(), Error> {
+    let keys = serde_json::json!((changed, channels));
+    feed::record(sql, FEED, Some(keys.to_string())).map(drop)
 }
 
 impl FromRow for StoredDestination {
