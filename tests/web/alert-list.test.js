@@ -52,6 +52,21 @@ test("a bulk action waits for the rate limit", async (t) => {
   assert.equal(delivery.outcome.text, "You acknowledged 3 alerts.");
 });
 
+test("a bulk action goes on after the alerts that a reply covers", async (t) => {
+  const sent = [];
+  const [delivery, controller] = connect(t, async (op, { alert_id, more_ids }) => {
+    if (op === "alerts") return { total: 0 };
+    sent.push([alert_id, more_ids]);
+    return { alert: ALERTS[alert_id - 1], more: more_ids && [{ alert: ALERTS[1] }] };
+  });
+  await controller.respond("ack", ALERTS);
+  assert.deepEqual(sent, [
+    [1, [2, 3]],
+    [3, undefined],
+  ]);
+  assert.equal(delivery.outcome.text, "You acknowledged 3 alerts.");
+});
+
 test("a bulk action counts what a lost connection has left", async (t) => {
   const [delivery, controller] = connect(t, async (_, { alert_id }) => {
     if (alert_id === 1) return { alert: ALERTS[0] };

@@ -71,6 +71,7 @@
  * @typedef {object} AlertReply
  * @property {AlertInfo} alert
  * @property {boolean} [duplicate]
+ * @property {Array<AlertReply>} [more]
  * @property {number} subscribers
  * @property {string} [summary]
  * @property {number} targets
@@ -1650,6 +1651,7 @@
  * @property {string} [text]
  * @property {unknown} [headers]
  * @property {unknown} [alert_id]
+ * @property {unknown} [more_ids]
  */
 
 /**

@@ -408,7 +408,8 @@ commands! {
          for= ends an acknowledgment after that time; open also takes title= and priority="
         [req("action", Choice(&["open", "ack", "escalate", "resolve", "note"])), req("channel", Word),
          opt("key", Flag), opt("for", Flag), opt("title", Flag), opt("priority", Flag), opt("note", Flag),
-         opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly)]
+         opt("text", RestOfLine), opt("headers", JsonOnly), opt("alert_id", JsonOnly),
+         opt("more_ids", JsonOnly)]
         AnyPermission + Scripts + SharedDatabase + RateLimited -> Alert;
     Alerts "alerts" ["list alerts"] "[PATTERN [KEY]] [state=unresolved|open|resolved|all]"
         "list unresolved alerts, yours and the most urgent first; with a channel and KEY, or \

@@ -528,6 +528,10 @@ pub struct AlertReply {
     /// The number of targets that the alert's policy and the channel's routes lead to. If this and
     /// `subscribers` are both 0, nobody is notified.
     pub targets: u64,
+    /// The replies about the first alerts of `more_ids`, in their order. The others need another
+    /// command.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub more: Vec<AlertReply>,
     /// What the hub says about the change.
     #[serde(flatten)]
     pub feedback: Feedback,

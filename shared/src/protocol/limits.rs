@@ -312,8 +312,10 @@ pub const MAX_ALERTS_PER_TENANT: usize = 1_000;
 /// An alert may exceed the limits on unresolved alerts while its token has opened fewer than this
 /// many of at least the same priority, so that neither warnings nor another script can keep it out.
 pub const RESERVED_ALERTS_PER_PRIORITY: usize = 100;
-/// The number of resolved alerts that are retained per account or address. Older ones are deleted,
-/// but their messages remain in the history.
+/// The number of alerts that one `alert` command acknowledges or resolves at most.
+pub const MAX_ALERTS_PER_CHANGE: usize = 100;
+/// The number of resolved alerts that are retained per account or address. Older ones are deleted in
+/// batches, but their messages remain in the history.
 pub const MAX_RESOLVED_ALERTS_PER_TENANT: usize = 1_000;
 /// The number of an alert group's members that are tracked individually. Others are only counted.
 pub const MAX_ALERT_MEMBERS: usize = 1_000;

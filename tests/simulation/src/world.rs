@@ -176,6 +176,11 @@ impl World {
         executor::elapse(duration);
     }
 
+    /// Returns the number of commits that the servers have attempted.
+    pub fn commit_count(&self) -> u64 {
+        self.injector.lock().commits
+    }
+
     /// Runs the servers until one has tried to commit, and has not yet acted on the result. Gives up
     /// after a second.
     pub fn advance_to_commit(&self) {

@@ -87,7 +87,12 @@ impl Visibility {
             Reply::Schedules(list) => {
                 self.redact_names(list.schedules.iter_mut().map(|row| &mut row.from))
             }
-            Reply::Alert(reply) => self.redact_names(people_of(&mut reply.alert)),
+            Reply::Alert(reply) => {
+                self.redact_names(people_of(&mut reply.alert));
+                for other in &mut reply.more {
+                    self.redact_names(people_of(&mut other.alert));
+                }
+            }
             Reply::Alerts(list) => self.redact_names(list.alerts.iter_mut().flat_map(people_of)),
             Reply::Report(report) => {
                 let people = report.policies.iter_mut().flat_map(|it| &mut it.people);

@@ -74,8 +74,8 @@ const MESSAGE_REFRESH_DELAY_MS = 1000;
 /** How long the outcome of a response is displayed, if all went as expected. */
 const OUTCOME_DURATION_MS = 8000;
 
-/** How many alerts a bulk action changes between two reports of its progress. */
-const PROGRESS_STEP = 50;
+/** The number of alerts that one command changes. The progress is shown after each. */
+const BATCH_ALERTS = 50;
 /** The longest pause for the hub's rate limit that a response accepts. */
 const MAX_RATE_LIMIT_PAUSE_MS = 60_000;
 
@@ -346,12 +346,18 @@ export class DeliveryController {
     const errors = [];
     if (isBulk) this.#bulkActions++;
     try {
-      for (const [index, { id, channel: known }] of alerts.entries()) {
-        if (index && index % PROGRESS_STEP === 0) this.#showProgress(index, alerts.length);
+      for (let done = 0; done < alerts.length; done = replies.length + errors.length) {
+        if (done >= BATCH_ALERTS) this.#showProgress(done, alerts.length);
+        const [{ id, channel: known }, ...others] = alerts.slice(done, done + BATCH_ALERTS);
+        // A note that the user has typed is for one alert only.
+        const isAlone = others.length === 0 || state.delivery.note?.text.trim();
+        const more_ids = isAlone ? undefined : others.map((other) => other.id);
         try {
           const channel = known || (await this.fetchAlert(id))?.channel;
           if (!channel) throw new Error("There is no such alert.");
-          replies.push(await this.changeAlert({ action, channel, alert_id: id, for: duration }));
+          const args = { action, channel, alert_id: id, for: duration, more_ids };
+          const reply = await this.changeAlert(args);
+          replies.push(reply, ...(reply.more ?? []));
         } catch (error) {
           if (alerts.length === 1) throw error;
           errors.push(errorMessage(error));
@@ -443,7 +449,7 @@ export class DeliveryController {
     const typed = delivery.note?.alertId === args.alert_id ? delivery.note : null;
     const reply = await this.#sendChange({ ...args, note: typed?.text.trim() || undefined });
     if (delivery.note === typed) delivery.note = null;
-    rememberAlert(delivery.alerts, reply.alert);
+    for (const { alert } of [reply, ...(reply.more ?? [])]) rememberAlert(delivery.alerts, alert);
     this.#refreshSoon();
     this.#store.emit("change");
     return reply;

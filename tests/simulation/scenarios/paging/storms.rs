@@ -1,7 +1,10 @@
 //! Storms of alerts: priorities, bundles and quotas.
 
 use crate::fixture::{Fixture, NOTHING, Webhook, summary};
-use hubbub_shared::protocol::limits::{MAX_ALERTS_PER_TENANT, RESERVED_ALERTS_PER_PRIORITY};
+use hubbub_shared::protocol::limits::{
+    MAX_ALERTS_PER_CHANGE, MAX_ALERTS_PER_TENANT, MAX_RESOLVED_ALERTS_PER_TENANT,
+    RESERVED_ALERTS_PER_PRIORITY,
+};
 use hubbub_simulation::{MINUTE, Receiver, SECOND, World, seeds, simulate};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Backend, Client};
@@ -23,6 +26,10 @@ simulate!(
     resolution_survives_a_second_deletion,
     last_notification_about_a_flapping_alert_is_true,
     quota_has_room_for_higher_priorities_and_spares_other_messages,
+    one_command_acknowledges_many_alerts_in_few_commits,
+    change_of_many_alerts_stops_at_the_first_that_is_refused,
+    change_of_the_configuration_replans_only_the_alerts_that_it_affects,
+    resolved_alerts_stay_near_their_limit,
 );
 
 fn change(state: &str, key: &str, priority: u8) -> Value {
@@ -440,4 +447,102 @@ fn quota_has_room_for_higher_priorities_and_spares_other_messages(world: &World)
     let token = f.token("monitoring");
     let other_script = pipeline(&mut f.login(&token), vec![change("open", "another", 3)]);
     assert_eq!(other_script, [true]);
+}
+
+/// Changes the alert `first` of `ops`, and `more_ids`. Returns the ids in the reply's `more`.
+fn change_many(client: &mut Client, action: &str, first: u64, more_ids: &[u64]) -> Vec<u64> {
+    let command = json!({
+        "op": "alert", "action": action, "channel": "ops", "alert_id": first, "more_ids": more_ids,
+        "note": "looking", "id": 0,
+    });
+    client.socket().send(format!("{command}\n"));
+    let reply: Value = serde_json::from_str(&client.socket().expect_line()).unwrap();
+    assert_eq!(reply["ok"]["alert"]["id"], first, "{reply}");
+    let more = reply["ok"]["more"].as_array().into_iter().flatten();
+    more.map(|other| other["alert"]["id"].as_u64().unwrap())
+        .collect()
+}
+
+fn one_command_acknowledges_many_alerts_in_few_commits(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    pipeline(&mut f.operator, storm("open", MAX_ALERTS_PER_CHANGE + 5, 3));
+    world.advance(MINUTE);
+
+    let commits = world.commit_count();
+    let ids = Vec::from_iter(2..=MAX_ALERTS_PER_CHANGE as u64 + 5);
+    let changed = change_many(&mut f.operator, "ack", 1, &ids);
+    assert_eq!(changed, ids[..MAX_ALERTS_PER_CHANGE - 1]);
+    assert!(world.commit_count() - commits < 10);
+    assert_eq!(f.run("alerts > state=open")["total"], 5);
+    assert_eq!(f.alert("ops", "p3-50")["events"][2]["note"], "looking");
+}
+
+fn change_of_many_alerts_stops_at_the_first_that_is_refused(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "can=read-write=ops,read=db");
+    for (id, channel) in (1..).zip(["ops", "ops", "db", "secret", "ops"]) {
+        f.run(&format!("alert open {channel} key=k{id} down"));
+    }
+
+    // She may only read the third, may not know of the fourth, and there is no ninth.
+    for action in ["ack", "resolve"] {
+        for obstacle in [3, 4, 9] {
+            assert_eq!(change_many(&mut ann, action, 1, &[2, obstacle, 5]), [2]);
+        }
+    }
+    assert_eq!(f.run("alerts > state=open")["total"], 3);
+    assert_eq!(f.run("alerts > state=resolved")["total"], 2);
+}
+
+fn change_of_the_configuration_replans_only_the_alerts_that_it_affects(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    f.person("ann");
+    f.person("bob");
+    f.run("rotation set ours ann");
+    f.run("policy set ours channels=ops.> repeat=1d rotation:ours");
+    f.run("alert open ops.db key=a fire");
+    world.advance(MINUTE);
+
+    // Each claim of a timer advances its fencing token.
+    let fence = || world.sql("SELECT fence FROM job WHERE key = '1' AND priority > 0");
+    let mut replans = |change: &dyn Fn(&mut Fixture)| {
+        let before = fence();
+        change(&mut f);
+        world.advance(20 * SECOND);
+        fence() != before
+    };
+    assert!(!replans(&|f| drop(f.webhook("web.>", "chat", ""))));
+    assert!(!replans(&|f| drop(f.pager("shop", "pager", ""))));
+    assert!(replans(&|f| drop(f.webhook("*.db", "log", ""))));
+    assert!(replans(&|f| drop(f.contact("ann", "tablet", ""))));
+    for (command, is_affected) in [
+        ("silence web 1h", false),
+        ("silence ops.web.> 1h", false),
+        ("silence web off", false),
+        ("rotation set theirs bob", false),
+        ("policy set theirs channels=web.> rotation:theirs", false),
+        ("rotation set theirs bob ann", false),
+        ("rotation set ours ann bob", true),
+        ("policy set theirs channels=web.>,ops.db", true),
+        ("policy set theirs channels=web.>", true),
+        ("policy delete theirs", false),
+        ("silence ops.* 1h", true),
+    ] {
+        assert_eq!(replans(&|f| drop(f.run(command))), is_affected, "{command}");
+    }
+}
+
+fn resolved_alerts_stay_near_their_limit(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let limit = MAX_RESOLVED_ALERTS_PER_TENANT;
+    for state in ["open", "resolved"] {
+        pipeline(&mut f.operator, storm(state, limit + 400, 3));
+    }
+    let retained = f.run("alerts > state=resolved limit=1")["total"]
+        .as_u64()
+        .unwrap();
+    assert!(
+        (limit..limit + 300).contains(&(retained as usize)),
+        "{retained}"
+    );
 }

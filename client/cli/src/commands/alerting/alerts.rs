@@ -24,9 +24,12 @@ use hubbub_shared::encoding::text::delivery::{alert_summary, alerts_scope};
 use hubbub_shared::message::alert::AlertState;
 use hubbub_shared::message::notification::Notification;
 use hubbub_shared::names::{display_name, validate_channel_name};
+use hubbub_shared::protocol::limits::MAX_ALERTS_PER_CHANGE;
 use hubbub_shared::protocol::spec::Priority;
 use serde_json::Value;
+use std::collections::VecDeque;
 use std::time::Duration;
+use std::{iter, mem};
 
 /// About the number of rows that a terminal shows at once.
 const SCREEN_ROWS: usize = 40;
@@ -191,12 +194,17 @@ async fn change(
     selection: &Selection,
     duration: Option<Duration>,
 ) -> Result<(), Failure> {
-    let selected = selection.find(runner, action == "ack").await?;
+    let mut selected = VecDeque::from(selection.find(runner, action == "ack").await?);
     let total = selected.len();
     let mut done = 0;
     let mut printed = Ok(());
     let mut last_failure: Option<Failure> = None;
-    for mut args in selected {
+    while let Some(mut args) = selected.pop_front() {
+        let ids = selected.iter().map_while(|next| next["alert_id"].as_u64());
+        let more_ids = Vec::from_iter(ids.take(MAX_ALERTS_PER_CHANGE - 1));
+        if !more_ids.is_empty() {
+            args["more_ids"] = more_ids.into();
+        }
         args["action"] = action.into();
         if let Some(duration) = duration {
             args["for"] = format!("{}ms", duration.as_millis()).into();
@@ -207,9 +215,13 @@ async fn change(
 
         match send_change(runner, &args).await {
             // A closed output, as with `| head`, must not leave the other alerts unchanged.
-            Ok(reply) => {
-                done += 1;
-                printed = printed.and_then(|()| print_change(runner.globals, &reply));
+            Ok(mut first) => {
+                let more = mem::take(&mut first.more);
+                selected.drain(..more.len().min(selected.len()));
+                for reply in iter::once(first).chain(more) {
+                    done += 1;
+                    printed = printed.and_then(|()| print_change(runner.globals, &reply));
+                }
             }
             Err(failure) => {
                 if let Some(earlier) = last_failure

@@ -287,6 +287,7 @@ fn describe_question(call: &OwnedCall, alert: &Alert, is_duplicate: bool) -> Box
         duplicate: is_duplicate,
         subscribers: 0,
         targets: 0,
+        more: Vec::new(),
         feedback: Feedback::new(summary(alert, false)),
     })
 }

@@ -23,25 +23,27 @@ use crate::paging::oncall::coverage::Coverage;
 use crate::paging::{arguments, lists};
 use crate::publish::parse_headers;
 use crate::publish::submission::PublishFuture;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use hubbub_broker::quota::Tenant;
-use hubbub_broker::{PublishOutcome, TurnContext};
+use hubbub_broker::{Now, PublishOutcome, TurnContext};
 use hubbub_net::logging::audit::Actor;
 use hubbub_notify::displayed_headers;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, is_system_alert_channel, quote};
 use hubbub_shared::protocol::access::Permission;
-use hubbub_shared::protocol::command::Command;
+use hubbub_shared::protocol::command::{Command, Value};
 use hubbub_shared::protocol::delivery::{
     AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus, SkipInfo,
 };
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::feedback::Feedback;
+use hubbub_shared::protocol::limits::MAX_ALERTS_PER_CHANGE;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, snapshot};
 use std::collections::HashMap;
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -279,7 +281,8 @@ async fn open(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         server.publish_message(message, turn)
     })?;
     let published = call.commit(published).await?;
-    reply_after(&call, published, selector, AlertState::Open).await
+    let action = AlertAction::Set(AlertState::Open);
+    reply(&call, action, vec![(selector, published)]).await
 }
 
 fn open_headers<'a>(caller: &Caller, command: &Command<'a>) -> Result<Headers<'a>> {
@@ -308,11 +311,7 @@ async fn find_authorized(
     state: AlertState,
 ) -> Result<Alert> {
     let command = &call.command();
-    let authorize = |permission| call.authorize(permission, &channel);
-    // A reader may acknowledge an alert that has paged them, which is checked below.
-    if state == AlertState::Resolved || authorize(Permission::Read).is_err() {
-        authorize(respond_permission(&channel))?;
-    }
+    authorize_channel(call, &channel, state)?;
 
     let is_note = command.required("action")?.eq_ignore_ascii_case("note");
     let key = command
@@ -325,10 +324,7 @@ async fn find_authorized(
 
     let find = call.query(move |sql, call| {
         let alert = find_to_change(sql, &channel, selector.as_ref(), state)?;
-        if !may_know(call, &alert) {
-            return Err(unseen_alert(&channel).into());
-        }
-        match ack_denial(sql, &call.server.access, call.login(), &alert)? {
+        match denial(sql, call, &alert)? {
             Some(denial) => Err(denial.into()),
             None => Ok(alert),
         }
@@ -336,22 +332,86 @@ async fn find_authorized(
     find.await
 }
 
-/// Acknowledges or resolves an alert.
+/// Fails with `not-allowed` if the caller may put no alert of `channel` into `state`.
+fn authorize_channel(call: &OwnedCall, channel: &str, state: AlertState) -> Result<()> {
+    // A reader may acknowledge an alert that has paged them, which `denial` checks.
+    if state == AlertState::Resolved || call.authorize(Permission::Read, channel).is_err() {
+        call.authorize(respond_permission(channel), channel)?;
+    }
+    Ok(())
+}
+
+/// Returns why the caller may not change an alert, although [`authorize_channel`] has succeeded.
+fn denial(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<Option<ProtocolError>> {
+    if !may_know(call, alert) {
+        return Ok(Some(unseen_alert(&alert.channel)));
+    }
+    ack_denial(sql, &call.server.access, call.login(), alert)
+}
+
+/// Returns the alerts of the argument `more_ids`, up to the first that does not exist, or that the
+/// caller may not put into `state`.
+async fn find_more(call: &Arc<OwnedCall>, state: AlertState) -> Result<Vec<Alert>> {
+    let Some(Value::Json(raw) | Value::Text(raw)) = call.command().value("more_ids") else {
+        return Ok(Vec::new());
+    };
+    let ids: Option<Vec<AlertId>> = serde_json::from_str(raw)
+        .map_err(|_| ProtocolError::bad_argument("more_ids must be an array of numbers"))?;
+    let mut ids = ids.unwrap_or_default();
+    ids.truncate(MAX_ALERTS_PER_CHANGE - 1);
+
+    let find = call.query(move |sql, call| {
+        let loaded = db::load(sql, &ids)?.into_iter();
+        let mut by_id: HashMap<_, _> = loaded.map(|alert| (alert.id, alert)).collect();
+        let mut alerts = Vec::new();
+        for alert in ids.iter().map_while(|id| by_id.remove(id)) {
+            if authorize_channel(call, &alert.channel, state).is_err()
+                || denial(sql, call, &alert)?.is_some()
+            {
+                break;
+            }
+            alerts.push(alert);
+        }
+        Ok(alerts)
+    });
+    find.await
+}
+
+/// Acknowledges or resolves an alert, and those of `more_ids` up to the first that fails. The client
+/// learns why when it sends a command for that one.
 async fn change(call: Arc<OwnedCall>, channel: String, state: AlertState) -> Result<Reply> {
     let ack_for_s = arguments::seconds(&call.command(), "for", Duration::from_secs(1))?;
-    let alert = find_authorized(&call, channel, state).await?;
-    let note = admit_note(&call, &alert, "note")?;
-    if ack_for_s.is_some() {
-        charge_snooze(&call, &alert)?;
-    }
+    let first = find_authorized(&call, channel, state).await?;
+    let more = find_more(&call, state).await?;
     let change = AlertChange {
         ack_for_s,
         ..AlertChange::by_caller(&call, state)
     };
-    let published = call.turn(|turn| call.server.change_alert(&alert, change, turn))?;
-    let published = call.commit(published).await?;
-    add_note(&call, alert.id, note).await?;
-    reply_after(&call, published, AlertRef::Id(alert.id), state).await
+    let submit = |alert: &Alert, turn: &mut TurnContext| {
+        let note = admit_note(&call, alert, "note")?;
+        if ack_for_s.is_some() {
+            charge_snooze(&call, alert)?;
+        }
+        let commit = call.server.change_alert(alert, change.clone(), turn)?;
+        Result::Ok((commit, note))
+    };
+
+    // No message waits for the commit of another, so that they can share one.
+    let (commit, note) = call.turn(|turn| submit(&first, turn))?;
+    let commits = call.turn(|turn| {
+        Vec::from_iter(more.iter().map_while(|alert| {
+            call.caller.charge_rate_limit(1, || 0, Now::read()).ok()?;
+            Some(submit(alert, turn).ok()?.0)
+        }))
+    });
+    let mut changed = vec![(first.id, call.commit(commit).await?)];
+    let results = iter::zip(&more, join_all(commits).await);
+    changed.extend(results.map_while(|(alert, result)| Some((alert.id, result.ok()?))));
+
+    add_note(&call, changed.iter().map(|(id, _)| *id).collect(), note).await?;
+    let changed = changed.into_iter();
+    let changed = changed.map(|(id, published)| (AlertRef::Id(id), published));
+    reply(&call, AlertAction::Set(state), changed.collect()).await
 }
 
 /// Adds a note to the timeline of an alert.
@@ -363,11 +423,9 @@ async fn annotate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
         let message = "a note needs a text";
         return Err(ProtocolError::bad_argument(message));
     }
-    add_note(&call, alert.id, note).await?;
-    reply_with(&call, AlertAction::Note, AlertRef::Id(alert.id), 0, |_| {
-        true
-    })
-    .await
+    add_note(&call, vec![alert.id], note).await?;
+    let changed = vec![(AlertRef::Id(alert.id), None)];
+    reply(&call, AlertAction::Note, changed).await
 }
 
 /// Returns the note in an `argument`, if there is one, and charges it to the caller's quota.
@@ -395,13 +453,16 @@ fn admit_note(call: &OwnedCall, alert: &Alert, argument: &str) -> Result<Option<
     Ok(Some(note))
 }
 
-async fn add_note(call: &Arc<OwnedCall>, alert: AlertId, note: Option<String>) -> Result<()> {
+async fn add_note(call: &Arc<OwnedCall>, alerts: Vec<AlertId>, note: Option<String>) -> Result<()> {
     let Some(note) = note else {
         return Ok(());
     };
     let write = call.transact(move |sql, call| {
         let sql = call.lock_hub(sql)?;
-        timeline::add_note(sql, alert, &call.caller.actor().name, &note)
+        for &alert in &alerts {
+            timeline::add_note(sql, alert, &call.caller.actor().name, &note)?;
+        }
+        Ok(())
     });
     write.await
 }
@@ -445,15 +506,9 @@ async fn escalate(call: Arc<OwnedCall>, channel: String) -> Result<Reply> {
     let reopening = reopening(&alert);
     let published = call.turn(|turn| call.server.publish_hub_message(reopening, turn))?;
     call.commit(published).await?;
-    add_note(&call, alert.id, note).await?;
-    reply_with(
-        &call,
-        AlertAction::Escalate,
-        AlertRef::Id(alert.id),
-        0,
-        |_| true,
-    )
-    .await
+    add_note(&call, vec![alert.id], note).await?;
+    let changed = vec![(AlertRef::Id(alert.id), None)];
+    reply(&call, AlertAction::Escalate, changed).await
 }
 
 /// Resolves the alerts with these `ids` on behalf of a caller who may delete their channel.
@@ -542,58 +597,64 @@ fn find_to_change(
     .into())
 }
 
-/// Replies with the state of an alert, after the message that requests `state` was committed.
-async fn reply_after(
-    call: &Arc<OwnedCall>,
-    published: Option<PublishOutcome>,
-    selector: AlertRef,
-    state: AlertState,
-) -> Result<Reply> {
-    let message_id = published.map(|published| published.first_id.to_string());
-    let receivers = published.map_or(0, |published| published.receivers);
-    // An `open` message is a duplicate unless it has paged, in which case the alert stores its ID.
-    let has_changed = move |alert: &Alert| {
-        message_id.is_some_and(|id| state != AlertState::Open || id == alert.message_id)
-    };
-    reply_with(
-        call,
-        AlertAction::Set(state),
-        selector,
-        receivers,
-        has_changed,
-    )
-    .await
-}
-
-/// Replies with the current state of an alert, whose message was queued to `receivers` subscribers.
-async fn reply_with(
+/// Replies with the current state of the alerts that `action` has `changed`. Each comes with the outcome
+/// of its message, if one was published.
+async fn reply(
     call: &Arc<OwnedCall>,
     action: AlertAction,
-    selector: AlertRef,
-    receivers: u64,
-    has_changed: impl FnOnce(&Alert) -> bool + Send + 'static,
+    changed: Vec<(AlertRef, Option<PublishOutcome>)>,
 ) -> Result<Reply> {
+    let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, call| {
-        let Some(alert) = selector.find(sql)? else {
-            return Ok(None);
-        };
-        let table = call.server.delivery.table();
-        let access = &call.server.access;
-        let now = clock::timestamp();
-        let mut reply = AlertReply {
-            duplicate: !has_changed(&alert),
-            targets: Coverage::new(&table, access)
-                .notified(&alert.channel, alert.priority, now)
-                .len() as u64,
-            subscribers: receivers,
-            alert: describe_fully(sql, call, &alert)?,
-            feedback: Feedback::default(),
-        };
-        reply.feedback = feedback::compose(action, &reply, &call.caller.zone);
-        Ok(Some(reply))
+        snapshot(sql, |sql| {
+            let mut replies = Vec::new();
+            for (selector, published) in &changed {
+                let Some(alert) = selector.find(sql)? else {
+                    break;
+                };
+                replies.push(describe_change(sql, call, action, &alert, *published)?);
+            }
+            lists::truncate(&mut replies, max_bytes);
+            Ok(replies)
+        })
     });
+
+    let mut replies = read.await?.into_iter();
     let deleted = || ProtocolError::bad_argument("the alert was deleted concurrently");
-    Ok(Reply::Alert(Box::new(read.await?.ok_or_else(deleted)?)))
+    let mut first = replies.next().ok_or_else(deleted)?;
+    first.more.extend(replies);
+    Ok(Reply::Alert(Box::new(first)))
+}
+
+/// Returns the reply about one alert.
+fn describe_change(
+    sql: &mut dyn Sql,
+    call: &OwnedCall,
+    action: AlertAction,
+    alert: &Alert,
+    published: Option<PublishOutcome>,
+) -> SqlResult<AlertReply> {
+    let duplicate = match action {
+        // An `open` message is a duplicate unless it has paged, in which case the alert stores its ID.
+        AlertAction::Set(AlertState::Open) => {
+            published.is_none_or(|published| published.first_id.to_string() != alert.message_id)
+        }
+        AlertAction::Set(_) => published.is_none(),
+        AlertAction::Escalate | AlertAction::Note => false,
+    };
+    let table = call.server.delivery.table();
+    let coverage = Coverage::new(&table, &call.server.access);
+    let targets = coverage.notified(&alert.channel, alert.priority, clock::timestamp());
+    let mut reply = AlertReply {
+        alert: describe_fully(sql, call, alert)?,
+        duplicate,
+        subscribers: published.map_or(0, |published| published.receivers),
+        targets: targets.len() as u64,
+        more: Vec::new(),
+        feedback: Feedback::default(),
+    };
+    reply.feedback = feedback::compose(action, &reply, &call.caller.zone);
+    Ok(reply)
 }
 
 /// Returns a message in which `by` acknowledges or resolves an alert.

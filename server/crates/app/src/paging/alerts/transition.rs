@@ -54,6 +54,9 @@ const MIN_NEWS_INTERVAL_MS: i64 = 30_000;
 const MAX_NEWS_INTERVAL_MS: i64 = 300_000;
 /// For how long after an alert has resolved by itself its snooze applies to a new occurrence.
 const SNOOZE_MEMORY: Duration = duration::DAY;
+/// A tenant's resolved alerts are trimmed after one resolution in this many, chosen at random so that
+/// no tenant can avoid it.
+const TRIM_ODDS: usize = 20;
 
 /// A message with the `alert` header.
 pub(crate) struct AlertMessage<'a> {
@@ -669,7 +672,10 @@ fn resolve(
         db::transfer_resolved(pager.sql, alert.id, tenant)?;
         alert.tenant = Some(tenant);
     }
-    db::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)
+    if fastrand::usize(..TRIM_ODDS) == 0 {
+        db::trim_resolved(pager.sql, alert.tenant, MAX_RESOLVED_ALERTS_PER_TENANT)?;
+    }
+    Ok(())
 }
 
 /// Returns `true` if an alert resolves by itself: the `resolution` is from the hub or from the
