@@ -224,7 +224,8 @@ fn search_of_a_closed_client_ends_without_its_scan() {
     let fixture = Fixture::new();
     let _busy = fixture.block_scans(fixture.client.tenant().id);
     let outcome = fixture.start("search", &[("text", "disk")]).unwrap();
-    assert!(matches!(outcome, Outcome::Running));
+    // The client's later commands do not wait for it.
+    assert!(matches!(outcome, Outcome::Deferred));
     fixture.close(0);
 }
 
@@ -260,10 +261,13 @@ fn scans_pause_when_they_keep_the_log_from_being_reused() {
     let store = &server.store;
     let (guard, wait) = gate();
     let (report, started) = mpsc::channel();
-    let ended = store.scan(0, move |_| {
-        report.send(()).unwrap();
-        wait();
-        Ok(clock::now())
+    let ended = store.scan(0, move |reader| {
+        hubbub_store::snapshot(reader, |sql| {
+            sql.query_rows("SELECT id FROM channel", &[])?;
+            report.send(()).unwrap();
+            wait();
+            Ok(clock::now())
+        })
     });
     let next_started = store.scan(0, |_| Ok(clock::now()));
 

@@ -28,12 +28,17 @@ use std::sync::Arc;
 const DEFAULT_LIMIT: usize = 20;
 
 pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
-    let server = &call.server;
-    let mut request = SearchRequest::parse(&call)?;
+    let request = SearchRequest::parse(&call)?;
     if let Some(channel) = request.channel() {
         call.authorize(Permission::Read, channel)?;
     }
+    // The connection goes on reading, so it notices if the client leaves, and its publishes do not wait.
+    let page = call.pipelined(find_page(&call, request)).await??;
+    Ok(Reply::Search(page))
+}
 
+async fn find_page(call: &Arc<OwnedCall>, mut request: SearchRequest) -> Result<SearchReply> {
+    let server = &call.server;
     let channel = request.channel().unwrap_or(ALL_CHANNELS).to_owned();
     // Older matches remain useful if the newest messages cannot be saved.
     let flushed = server
@@ -73,11 +78,11 @@ pub(crate) async fn search(call: Arc<OwnedCall>) -> Result<Reply> {
             _ => break end,
         }
     };
-    Ok(Reply::Search(SearchReply {
+    Ok(SearchReply {
         messages,
         next,
         incomplete: flushed.is_err(),
-    }))
+    })
 }
 
 /// The arguments of a search.
