@@ -346,9 +346,11 @@ export class DeliveryController {
     const errors = [];
     if (isBulk) this.#bulkActions++;
     try {
-      for (let done = 0; done < alerts.length; done = replies.length + errors.length) {
-        if (done >= BATCH_ALERTS) this.#showProgress(done, alerts.length);
-        const [{ id, channel: known }, ...others] = alerts.slice(done, done + BATCH_ALERTS);
+      for (const [index, { id, channel: known }] of alerts.entries()) {
+        // An earlier command has covered this alert.
+        if (index < replies.length + errors.length) continue;
+        if (index >= BATCH_ALERTS) this.#showProgress(index, alerts.length);
+        const others = alerts.slice(index + 1, index + BATCH_ALERTS);
         // A note that the user has typed is for one alert only.
         const isAlone = others.length === 0 || state.delivery.note?.text.trim();
         const more_ids = isAlone ? undefined : others.map((other) => other.id);
