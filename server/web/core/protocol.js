@@ -130,6 +130,7 @@
  * @typedef {object} ChannelsReply
  * @property {Array<ChannelInfo>} channels
  * @property {Array<string>} [missing]
+ * @property {number} [omitted]
  * @property {boolean} [truncated]
  */
 
@@ -1345,6 +1346,7 @@
  * @typedef {object} ChannelsArgs
  * @property {string | number} [match]
  * @property {unknown} [configured]
+ * @property {unknown} [sample]
  */
 
 /**

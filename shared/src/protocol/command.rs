@@ -236,7 +236,8 @@ commands! {
     Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission + Scripts
         -> Servers, ReadOnly;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels"
-        [opt("match", Word), opt("configured", JsonOnly)] AnyPermission + Scripts -> Channels, ReadOnly;
+        [opt("match", Word), opt("configured", JsonOnly), opt("sample", JsonOnly)]
+        AnyPermission + Scripts -> Channels, ReadOnly;
     Lookup "lookup" [] "NAME" "show the channel that an MQTT topic such as home/door stands for"
         [req("name", Word)] AnyPermission + Scripts -> Lookup, ReadOnly;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME [force=on]] [TOPIC…]"

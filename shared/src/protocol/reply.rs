@@ -507,6 +507,9 @@ fn is_zero(count: &u64) -> bool {
 pub struct ChannelsReply {
     /// The matching channels.
     pub channels: Vec<ChannelInfo>,
+    /// With `sample`, the number of channels that it has left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted: Option<u64>,
     /// Whether the list was truncated at a limit.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub truncated: bool,

@@ -5,8 +5,8 @@
 /** @import { Connection } from "../connection.js" */
 /** @import { Conversation } from "../conversations.js" */
 /** @import { ChannelInfo, MembersReply } from "../protocol.js" */
-/** @import { HubEvent } from "../events.js" */
-/** @import { Store } from "../store.js" */
+/** @import { HubEvent, Request } from "../events.js" */
+/** @import { State, Store } from "../store.js" */
 /** @import { NavigationController } from "./navigation.js" */
 
 import { errorMessage, formatBytes } from "../../lib/format.js";
@@ -22,6 +22,9 @@ import { foldName } from "../people.js";
  * @typedef {object} ChannelData
  * @property {string | null} error Why the channel list could not be loaded.
  * @property {boolean} isTruncated Whether the hub has more channels than it listed.
+ * @property {boolean} wantsAll Whether a view has needed all channels. Until then, the list has
+ *   those of people and a sample of the others.
+ * @property {number} omitted The number of channels that the sample has left out.
  * @property {Map<string, string>} values Retained values on one line, by channel. Loaded only for
  *   the channel browser, and replaced on every change.
  * @property {MembersReply | null} membership Of the current channel.
@@ -34,15 +37,36 @@ const RETAINED_DELAY_MS = 2000;
 /** The least time between two searches for channels that messages mention. */
 const MENTION_REFRESH_INTERVAL_MS = 10_000;
 const MAX_VALUE_LENGTH = 200;
+/** The number of programs' channels in the list, until a view needs them all. */
+const SAMPLE_SIZE = 200;
 
 /** @returns {ChannelData} */
 export const createChannelData = () => ({
   error: null,
   isTruncated: false,
+  wantsAll: false,
+  omitted: 0,
   values: new Map(),
   membership: null,
   retained: null,
 });
+
+/**
+ * Loads `state.availableChannels`, and returns it.
+ * @param {State} state
+ * @param {Request} request
+ * @returns {Promise<ChannelInfo[]>}
+ */
+export async function loadChannels(state, request) {
+  const sample = state.channels.wantsAll ? undefined : SAMPLE_SIZE;
+  const { channels, truncated = false, omitted = 0 } = await request("channels", { sample });
+  // A view has come to need all channels meanwhile.
+  if (omitted && state.channels.wantsAll) return loadChannels(state, request);
+  state.availableChannels = channels;
+  state.channels.isTruncated = truncated;
+  state.channels.omitted = omitted;
+  return channels;
+}
 
 export class ChannelController {
   #store;
@@ -74,6 +98,7 @@ export class ChannelController {
     on("route", () => {
       state.channels.values = new Map();
       if (state.page === "channels") this.#loadBrowser();
+      else if (state.page === "admin") this.loadRest();
     });
     on("conversationSwitched", () => {
       const previous = this.#openAsMember;
@@ -112,7 +137,7 @@ export class ChannelController {
       () => {
         this.#mentionTimer = undefined;
         this.#mentionRefreshAt = Date.now();
-        this.refresh();
+        this.#reload();
       },
       Math.max(0, delay),
     );
@@ -120,18 +145,30 @@ export class ChannelController {
 
   handleReady() {
     if (this.#store.state.page === "channels") this.#loadBrowser();
-    else this.refresh();
+    else this.#reload();
     this.#loadMembership();
     this.#loadRetained();
   }
 
-  /** Reloads `state.availableChannels`. On failure, the previous list stays. */
-  async refresh() {
+  /** Reloads `state.availableChannels`, from now on with all channels. */
+  refresh() {
+    this.#store.state.channels.wantsAll = true;
+    return this.#reload();
+  }
+
+  /** Loads the channels that the sample has left out, unless that has been done. */
+  async loadRest() {
+    const { channels } = this.#store.state;
+    const isPartial = channels.omitted > 0 && !channels.wantsAll;
+    channels.wantsAll = true;
+    if (isPartial) await this.#reload();
+  }
+
+  /** On failure, the previous list stays. */
+  async #reload() {
     const { state } = this.#store;
     try {
-      const { channels, truncated = false } = await this.#connection.request("channels");
-      state.availableChannels = channels;
-      state.channels.isTruncated = truncated;
+      await loadChannels(state, this.#connection.request);
       state.channels.error = null;
     } catch (error) {
       state.channels.error = state.connection.isOnline ? errorMessage(error) : null;

@@ -23,6 +23,7 @@ import {
 } from "../names.js";
 import { findPerson } from "../people.js";
 import { skipsUnread } from "../unread.js";
+import { loadChannels } from "./channels.js";
 
 /**
  * The controllers that load a conversation.
@@ -211,12 +212,11 @@ export class NavigationController {
   async loadStartPage(request = this.#connection.request) {
     const { state } = this.#store;
     try {
-      const { channels } = await request("channels");
+      const channels = await loadChannels(state, request);
       if (!channels.length) {
         this.#switchTo(state.user.account ? DEFAULT_TEAM_CHANNEL : DEFAULT_CHANNEL);
         return await this.#sync.join(state.current, request);
       }
-      state.availableChannels = channels;
       this.#startPage.isLoaded = true;
       this.#startPage.error = undefined;
       return "accepted";

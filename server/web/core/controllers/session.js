@@ -488,7 +488,7 @@ export class SessionController {
 
     // No request was sent, because direct conversations need no subscription. Test the permissions
     // with another command.
-    return request("channels").then(
+    return request("channels", { sample: 0 }).then(
       () => true,
       (error) => !hasCode(error, "not-allowed"),
     );

@@ -200,6 +200,7 @@ export class Composer {
   /** @param {{ isExplicit: boolean }} options `isExplicit` means that the user pressed Tab. */
   #showSuggestions({ isExplicit }) {
     const text = this.#textBeforeCursor;
+    if (isExplicit || /^\/\w+ /.test(text)) this.#actions.channels.loadRest();
     const suggestions = suggest(this.#state, text, isExplicit);
     // A lone slash lists all commands.
     this.#suggestions.show(text === "/" ? suggestions : suggestions.slice(0, MAX_SUGGESTIONS));

@@ -28,7 +28,7 @@ function renderIntro(title, text, extra) {
  */
 function renderChannelList(state) {
   const { team, machine } = partitionChannels(state);
-  const total = team.length + machine.length;
+  const total = team.length + machine.length + state.channels.omitted;
   const links = (total <= MAX_CHANNELS ? [...team, ...machine] : team)
     .slice(0, MAX_CHANNELS)
     .map(({ name, topic, followers, private: isPrivate }) =>

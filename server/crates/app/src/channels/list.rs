@@ -42,6 +42,7 @@ pub(crate) async fn channels(call: Arc<OwnedCall>) -> Result<Reply> {
     }
     let server = &call.server;
     let pattern = optional_pattern(&call.command(), "match")?;
+    let sample = call.command().number("sample")?;
     let pattern_text = pattern.as_ref().map(Pattern::to_string);
     let query = Arc::new(ChannelQuery::new(server, pattern, call.visibility()));
     let mut list = call.until_closed(query.read_memory(server)).await?;
@@ -65,10 +66,24 @@ pub(crate) async fn channels(call: Arc<OwnedCall>) -> Result<Reply> {
         row.private = server.access.is_members_only(&row.name);
         row.followers = followers.get(&row.name).copied().unwrap_or(0);
     }
+    list.omitted = sample.map(|size| keep_sample(&mut list.channels, size));
     let max_bytes = call.client.outbox.reply_capacity();
     list.truncated |= truncate_rows(&mut list.channels, MAX_LIST_ROWS, max_bytes, channel_bytes);
     list.missing = remote.missing;
     Ok(Reply::Channels(list))
+}
+
+/// Keeps the channels that are private or have a topic or followers, and up to `size` others, of which
+/// those without a dot in their names come first. Returns the number of channels that it has removed.
+fn keep_sample(channels: &mut Vec<ChannelInfo>, size: u64) -> u64 {
+    let is_team = |row: &ChannelInfo| row.private || row.followers > 0 || !row.topic.is_empty();
+    let mut others = Vec::from_iter(channels.extract_if(.., |row| !is_team(row)));
+    let omitted = (others.len() as u64).saturating_sub(size);
+    others.sort_by_key(|row| row.name.contains('.'));
+    others.truncate(size as usize);
+    channels.append(&mut others);
+    channels.sort_unstable_by(|left, right| left.name.cmp(&right.name));
+    omitted
 }
 
 /// The handler of [`CHANNELS`].
@@ -90,7 +105,7 @@ async fn read_stored(call: &OwnedCall, query: &Arc<ChannelQuery>) -> Option<Stor
     let store = &call.server.store;
     let tenant = call.tenant().id;
     let filter = query.clone();
-    let followers = store.query(tenant, move |sql| {
+    let followers = store.scan(tenant, move |sql| {
         conversations::follower_counts(sql, MAX_LIST_ROWS, |name| filter.accepts(name))
     });
     let stored = try_join(query.read_database(store, tenant), followers);
@@ -148,7 +163,7 @@ impl ChannelQuery {
         ChannelsReply {
             channels: channels.rows,
             truncated: channels.truncated,
-            missing: Vec::new(),
+            ..ChannelsReply::default()
         }
     }
 
@@ -160,7 +175,7 @@ impl ChannelQuery {
         let mut next = Some(self.scan_start().to_owned());
         while let Some(after) = next {
             let query = self.clone();
-            let page = store.query(tenant, move |sql| {
+            let page = store.scan(tenant, move |sql| {
                 let page = channels::with_messages(sql, query.prefix(), &after)?;
                 let last = page.last().map(|channel| channel.name.clone());
                 let rows = page.into_iter().filter_map(|it| query.stored_row(it));
@@ -332,8 +347,7 @@ mod tests {
         };
         let list = |channels| ChannelsReply {
             channels,
-            truncated: false,
-            missing: Vec::new(),
+            ..ChannelsReply::default()
         };
         let mut all = list(vec![row("ops", "", 1, 4), row("web", "w", 1, 1)]);
         merge(

@@ -38,7 +38,7 @@ pub(super) async fn list(call: Arc<OwnedCall>) -> Result<ChannelsReply> {
         Ok(ChannelsReply {
             truncated: truncate_rows(&mut channels, MAX_LIST_ROWS, max_bytes, size),
             channels,
-            missing: Vec::new(),
+            ..ChannelsReply::default()
         })
     });
     read.await
