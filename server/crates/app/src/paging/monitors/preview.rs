@@ -1,7 +1,7 @@
 //! The readings by which `monitor add` shows its verdicts at once.
 
 use super::db;
-use super::definition::MonitorDefinition;
+use super::definition::{MonitorDefinition, MonitorSource};
 use super::monitor::Monitor;
 use super::reading::Reading;
 use super::readings::{Arrival, Readings};
@@ -151,8 +151,14 @@ pub(super) async fn device_names(
 ) -> Result<BTreeSet<String>> {
     let pattern = Pattern::parse(pattern)?;
     let known = pattern.clone();
-    let known = call.query(move |sql, _| db::matching(sql, &known));
-    let mut names = BTreeSet::from_iter(known.await?);
+    let known = call.query(move |sql, _| {
+        let channels = db::matching(sql, &known)?;
+        db::definitions(sql, &channels)
+    });
+    let mut known = known.await?;
+    // The timer of such a device is about to delete it, and its last reading would add it again.
+    known.retain(|device| device.source != MonitorSource::Forgotten);
+    let mut names = BTreeSet::from_iter(known.into_iter().map(|device| device.channel));
     if adds_devices {
         let prefix = pattern.literal_prefix().to_owned();
         let channels = &call.server.broker.channels;
