@@ -192,7 +192,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 113"),
         None => ("PRAGMA user_version", "PRAGMA user_version = 113"),
     };
-    assert_eq!(storage.sql(select), ["119"], "undo the new migration below");
+    assert_eq!(storage.sql(select), ["120"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();
@@ -207,6 +207,11 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     beta.operator().call("publish orders before").ok();
 
     for undo in [
+        "DROP INDEX alert_delivery_waiting",
+        "DROP INDEX monitor_version",
+        "DROP INDEX monitor_alerting",
+        "DROP INDEX monitor_added",
+        "ALTER TABLE monitor DROP COLUMN version",
         "ALTER TABLE alert_delivery DROP COLUMN recheck_ms",
         "DROP TABLE past_silence",
         "DROP TABLE monitor_need",
@@ -236,6 +241,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
     }
     if storage.postgres_url().is_some() {
         for undo in [
+            "DROP INDEX monitor_channel_bytes",
             "ALTER TABLE hub DROP COLUMN restricted_function",
             "ALTER TABLE hub DROP CONSTRAINT hub_pkey",
             "ALTER TABLE schedule DROP CONSTRAINT schedule_pkey, ADD UNIQUE (job)",

@@ -36,6 +36,8 @@ pub(crate) struct Injector {
     pub fault: Option<DatabaseFault>,
     pub disk: Option<DiskSpace>,
     pub commits: u64,
+    /// The number of rows that statements have returned.
+    pub rows_read: usize,
     /// Whether the database goes down when a server next tries to flush it to disk.
     pub fails_at_flush: bool,
     /// Whether rows of the journal are discarded instead of inserted.
@@ -69,6 +71,7 @@ impl Injector {
             fault: None,
             disk: None,
             commits: 0,
+            rows_read: 0,
             fails_at_flush: false,
             discards_journal: false,
             skipped_ms: 0,
@@ -231,8 +234,16 @@ impl<T: Sql + ?Sized> Sql for Faulty<T> {
         self.inner.request_scrub();
     }
 
-    delegate! {
-        fn execute_many(sql: &'static str, rows: &[Vec<Param<'_>>]) -> Vec<Execution>;
+    fn execute_many(
+        &mut self,
+        sql: &'static str,
+        rows: &[Vec<Param<'_>>],
+    ) -> Result<Vec<Execution>> {
+        self.injector.lock().before_statement()?;
+        let executions = self.inner.execute_many(sql, rows)?;
+        let counts = executions.iter().map(|execution| execution.rows.len());
+        self.injector.lock().rows_read += counts.sum::<usize>();
+        Ok(executions)
     }
 }
 

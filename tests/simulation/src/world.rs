@@ -188,6 +188,13 @@ impl World {
         executor::run_until(SECOND, || self.injector.lock().commits > commits);
     }
 
+    /// Returns the number of rows that the servers read from the database during `work`.
+    pub fn rows_read(&self, work: impl FnOnce()) -> usize {
+        let before = self.injector.lock().rows_read;
+        work();
+        self.injector.lock().rows_read - before
+    }
+
     /// Sets the wall clock of all servers and of the database forward or, if negative, back.
     pub fn jump_clock(&self, seconds: i64) {
         log::info!("the clock jumps by {seconds} s");

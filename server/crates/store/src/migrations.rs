@@ -96,6 +96,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         postgres: "",
     },
+    Migration {
+        common: include_str!("../schema/120.sql"),
+        sqlite: "",
+        postgres: include_str!("../schema/120.postgres.sql"),
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the

@@ -13,6 +13,7 @@ mod dependencies;
 mod devices;
 mod drill;
 mod escalation_clock;
+mod fleets;
 mod hand_overs;
 mod incidents;
 mod late_pages;

@@ -35,7 +35,8 @@ const SELECT_VERSIONS: &str = "
     UNION ALL SELECT 'alerts', coalesce((SELECT max(id) FROM alert_event), 0),
         CAST(coalesce(sum(id * (round + priority + open_count) + coalesce(acked_ms, 0)), 0) AS BIGINT)
         FROM alert WHERE resolved_ms IS NULL
-    UNION ALL SELECT 'monitors', count(*), count(CASE WHEN is_alerting THEN 1 END) FROM monitor
+    UNION ALL SELECT 'monitors', coalesce(max(used), 0), (SELECT count(*) FROM monitor WHERE is_alerting)
+        FROM quota_usage WHERE resource = 'monitors' AND tenant = '*'
     UNION ALL SELECT 'paging', coalesce((SELECT version FROM feed WHERE name = 'destinations'), 0),
         (SELECT count(*) FROM silence WHERE since_ms <= now_ms()) - count(*)
         FROM destination WHERE is_failing

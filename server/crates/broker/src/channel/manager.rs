@@ -555,14 +555,18 @@ impl ChannelManager {
         }
     }
 
-    /// Replaces the patterns that have a monitor, and updates [`Channel::is_monitored`]. If any has
-    /// changed, the cost is linear in the number of channels.
-    pub fn set_monitored_patterns(&self, patterns: impl IntoIterator<Item = Pattern>) {
-        let patterns = patterns.into_iter().collect();
-        if !self.metadata.set_monitored_patterns(patterns) {
-            return;
-        }
-        let channels = Vec::from_iter(self.by_name.iter().map(|entry| entry.value().clone()));
+    /// Sets whether each of some patterns has a monitor, and updates [`Channel::is_monitored`]. If
+    /// that is a change, the cost is linear in the number of channels.
+    pub fn set_monitored_patterns(&self, mut changes: Vec<(Pattern, bool)>) {
+        changes
+            .retain(|(pattern, is_monitored)| self.metadata.set_monitored(pattern, *is_monitored));
+        let prefix = match &changes[..] {
+            [] => return,
+            [(pattern, _)] => pattern.literal_prefix(),
+            _ => "",
+        };
+        let affected = (self.by_name.iter()).filter(|entry| entry.key().starts_with(prefix));
+        let channels = Vec::from_iter(affected.map(|entry| entry.value().clone()));
         for channel in channels {
             if channel.is_monitored() != self.metadata.is_monitored(&channel.name) {
                 // A channel that has been removed is configured when it is created again.

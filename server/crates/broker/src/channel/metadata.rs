@@ -9,7 +9,7 @@ use crate::routing::matcher::PatternTree;
 use hubbub_shared::names::{Pattern, is_inbox};
 use hubbub_shared::{Retention, Topic};
 use parking_lot::RwLock;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 /// The settings of a channel. The default describes a channel that was never explicitly created.
 #[derive(Debug, Default)]
@@ -45,9 +45,7 @@ struct Entries {
     /// The stored rules that this server has adopted.
     adopted_rules: Vec<(Pattern, Retention)>,
     /// The patterns that have a monitor.
-    monitored: BTreeSet<Pattern>,
-    /// The same, for matching.
-    monitored_tree: PatternTree<Pattern>,
+    monitored: PatternTree<Pattern>,
 }
 
 impl Entries {
@@ -107,22 +105,19 @@ impl MetadataCache {
     pub(crate) fn is_monitored(&self, name: &str) -> bool {
         let entries = self.0.read();
         let mut is_monitored = entries.by_name.get(name).is_some_and(|it| it.is_monitored);
-        let tree = &entries.monitored_tree;
+        let tree = &entries.monitored;
         tree.for_each_match(name, &mut |_| is_monitored = true);
         is_monitored
     }
 
-    /// Replaces the patterns that have a monitor. Returns `true` if they have changed.
-    pub(crate) fn set_monitored_patterns(&self, patterns: BTreeSet<Pattern>) -> bool {
-        let entries = &mut *self.0.write();
-        if entries.monitored == patterns {
-            return false;
+    /// Sets whether a pattern has a monitor. Returns `true` if that is a change.
+    pub(crate) fn set_monitored(&self, pattern: &Pattern, is_monitored: bool) -> bool {
+        let tree = &mut self.0.write().monitored;
+        match (tree.find(pattern), is_monitored) {
+            (None, true) => _ = tree.insert(pattern.clone()),
+            (Some(_), false) => tree.remove(pattern),
+            _ => return false,
         }
-        entries.monitored_tree = PatternTree::default();
-        for pattern in &patterns {
-            entries.monitored_tree.insert(pattern.clone());
-        }
-        entries.monitored = patterns;
         true
     }
 

@@ -34,6 +34,7 @@ impl AsRef<Pattern> for PatternNode {
 const MAX_LIST_LEN: usize = 8;
 
 /// A trie of nodes with distinct patterns, keyed by token.
+#[derive(Clone)]
 pub struct PatternTree<T> {
     /// The patterns stored at this level. Once there are branches, at most two remain here: a
     /// pattern that ends at this depth, and one that continues with `>`.
@@ -158,7 +159,8 @@ impl Matcher {
 
     pub fn patterns(&self) -> Vec<Pattern> {
         let mut patterns = Vec::new();
-        self.tree.read().collect_patterns(&mut patterns);
+        let tree = self.tree.read();
+        tree.for_each(&mut |node| patterns.push(node.pattern.clone()));
         patterns
     }
 
@@ -260,8 +262,22 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
 
     /// Calls `callback` for each node whose pattern matches `channel`. Returns the number of
     /// patterns compared.
-    pub fn for_each_match(&self, channel: &str, callback: &mut impl FnMut(&Arc<T>)) -> usize {
+    pub fn for_each_match<'a>(
+        &'a self,
+        channel: &str,
+        callback: &mut impl FnMut(&'a Arc<T>),
+    ) -> usize {
         self.visit(channel, Some(channel), callback)
+    }
+
+    /// Calls `callback` for each node, in no particular order.
+    pub fn for_each<'a>(&'a self, callback: &mut impl FnMut(&'a T)) {
+        for node in &self.list {
+            callback(node);
+        }
+        for branch in self.branches.values() {
+            branch.for_each(callback);
+        }
     }
 
     fn insert_at(&mut self, node: Arc<T>, depth: usize) {
@@ -301,20 +317,13 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
         }
     }
 
-    fn collect_patterns(&self, patterns: &mut Vec<Pattern>) {
-        patterns.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
-        for branch in self.branches.values() {
-            branch.collect_patterns(patterns);
-        }
-    }
-
     /// Visits the matches in this subtree. `path` is the remainder of the channel name at this
     /// depth. Recursion is bounded by the limit of 16 tokens per name.
-    fn visit(
-        &self,
+    fn visit<'a>(
+        &'a self,
         channel: &str,
         path: Option<&str>,
-        callback: &mut impl FnMut(&Arc<T>),
+        callback: &mut impl FnMut(&'a Arc<T>),
     ) -> usize {
         self.list
             .iter()

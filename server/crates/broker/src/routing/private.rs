@@ -52,7 +52,7 @@ impl PrivateChannels {
 
     /// Returns a counter that increases after every change.
     #[inline]
-    pub(crate) fn version(&self) -> u64 {
+    pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 }

@@ -6,7 +6,11 @@ use super::url::PostgresUrl;
 use crate::sql::SqlDialect;
 use crate::{Error, Execution, Expiry, Param, Reader, Sql};
 use hubbub_shared::clock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+
+/// Numbers the connections of all readers, so that a later one has a greater number.
+static GENERATIONS: AtomicU64 = AtomicU64::new(1);
 
 /// How long reads fail fast after a failed connect. Otherwise, each queued read would block for
 /// seconds.
@@ -15,7 +19,7 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct PostgresReader {
     url: PostgresUrl,
     connection: Option<PgConnection>,
-    /// Incremented on each connect. See [`Reader::generation`].
+    /// Taken from [`GENERATIONS`] on each connect. See [`Reader::generation`].
     generation: u64,
     connect_failed_at: Option<Instant>,
     /// Prevents a reconnect, which would silently leave the snapshot.
@@ -44,7 +48,7 @@ impl PostgresReader {
             let opened = schema::connect(&self.url);
             self.connect_failed_at = opened.is_err().then(clock::now);
             self.connection = Some(opened?);
-            self.generation += 1;
+            self.generation = GENERATIONS.fetch_add(1, Ordering::Relaxed);
         }
         self.connection
             .as_mut()

@@ -39,6 +39,7 @@ pub(crate) async fn keep_saving(server: Arc<Server>) {
     let activity = &server.paging.activity;
     // The readings that a failure has left unsaved. They must precede the later ones.
     let mut backlog = Unsaved::new();
+    let mut pruned_at = clock::now();
     loop {
         let urgent = activity.urgent.listen();
         let waiters = mem::take(&mut *activity.waiters.lock());
@@ -50,8 +51,12 @@ pub(crate) async fn keep_saving(server: Arc<Server>) {
         for waiter in waiters {
             let _ = waiter.send(result.clone());
         }
-        let is_recent = |last: &LastReading| clock::since(last.at) < QUIET_PERIOD;
-        activity.recent.lock().retain(|_, last| is_recent(last));
+        // This visits every device, so urgent saves do not all pay for it.
+        if clock::since(pruned_at) >= SAVE_INTERVAL / 2 {
+            pruned_at = clock::now();
+            let is_recent = |last: &LastReading| pruned_at - last.at < QUIET_PERIOD;
+            activity.recent.lock().retain(|_, last| is_recent(last));
+        }
         rt::timeout_at(rt::next_tick(SAVE_INTERVAL), urgent).await;
     }
 }

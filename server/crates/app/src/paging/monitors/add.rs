@@ -308,7 +308,14 @@ pub(super) async fn validate(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
             created: request.existing.is_none(),
             unchanged,
             key_holder: key_holder(sql, &row.definition)?,
-            ..reply(sql, call, patterns.complete(row, now), summary, None)?
+            ..reply(
+                sql,
+                call,
+                &patterns,
+                patterns.complete(row, now),
+                summary,
+                None,
+            )?
         })
     });
     read.await
@@ -357,14 +364,15 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
             preview.apply(&mut monitor, now);
         }
         let summary = format!("preview, not saved: {}", request.summary(call));
-        let mut reply = reply(sql, call, monitor, summary, preview.as_ref())?;
+        let mut reply = reply(sql, call, &patterns, monitor, summary, preview.as_ref())?;
         reply.created = request.existing.is_none();
         reply.feedback.warn(effects);
         if let Some(devices) = &devices {
             let pattern = &request.definition;
             let judged = judge_devices(&patterns, pattern, &devices.previews, now);
             reply.monitor.device_count = Some(judged.len() as u64);
-            Describer::new(sql, call)?.summarize(pattern, judged, &mut reply.monitor, false);
+            let describer = Describer::new(sql, call, &patterns)?;
+            describer.summarize(pattern, judged, &mut reply.monitor, false);
             reply.feedback.warn(devices.warning.clone());
         }
         Ok(reply)
@@ -444,7 +452,8 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let monitor = reply.monitor;
         let describe = call.query(move |sql, call| {
             let mut info = monitor.clone();
-            Describer::new(sql, call)?.summarize_devices(sql, &definition, &mut info, false)?;
+            let patterns = call.server.effects.monitors.current_patterns(sql)?;
+            Describer::new(sql, call, &patterns)?.summarize_devices(sql, &definition, &mut info)?;
             Ok(info)
         });
         reply.monitor = describe.await?;
@@ -471,7 +480,8 @@ fn write(
             format!("this UUID is the ping key of {other}; to move it, delete that monitor first");
         return Err(ProtocolError::new(Code::NameTaken, message).into());
     }
-    check_quota(sql, call, request)?;
+    let patterns = server.effects.monitors.current_patterns(sql)?;
+    check_quota(sql, call, &patterns, request)?;
 
     // A hub without monitors writes no liveness stamps. Write one now, so that the new monitor does
     // not mistake that gap for an outage.
@@ -480,7 +490,6 @@ fn write(
     // A new monitor takes over the alert of a deleted one, so that a monitor resolves it.
     let inherits_alert =
         old.is_none() && alerts::db::unresolved(sql, channel, HEARTBEAT_KEY)?.is_some();
-    let patterns = server.effects.monitors.current_patterns(sql)?;
     request.check_needs(sql, call, &patterns, now)?;
     let mut monitor = patterns.complete(request.to_row(old.clone(), now), now);
     let effects = changes::side_effects(sql, &patterns, old.as_ref(), &monitor, &call.command())?;
@@ -526,19 +535,31 @@ fn write(
     let mut reply = MonitorReply {
         created: existing.is_none(),
         unchanged: !request.is_change(),
-        ..reply(sql, call, monitor, request.summary(call), preview)?
+        ..reply(
+            sql,
+            call,
+            &patterns,
+            monitor,
+            request.summary(call),
+            preview,
+        )?
     };
     reply.feedback.warn(effects);
     Ok(reply)
 }
 
 /// Fails with `too-many` if there is no room for the requested monitor.
-fn check_quota(sql: &mut dyn Sql, call: &OwnedCall, request: &Request) -> SqlResult<()> {
+fn check_quota(
+    sql: &mut dyn Sql,
+    call: &OwnedCall,
+    patterns: &PatternMonitors,
+    request: &Request,
+) -> SqlResult<()> {
     let (definition, existing) = (&request.definition, request.existing.as_ref());
     let tenant = call.tenant();
     let is_new_probe = definition.is_probe() && !existing.is_some_and(MonitorDefinition::is_probe);
     // Only admins add probes, so the cache is exact enough.
-    if is_new_probe && call.server.effects.monitors.probes().len() >= MAX_PROBES {
+    if is_new_probe && call.server.effects.monitors.probe_count() >= MAX_PROBES {
         let message = format!("the hub has reached its limit of {MAX_PROBES} probes");
         return Err(ProtocolError::new(Code::TooMany, message).into());
     }
@@ -550,17 +571,22 @@ fn check_quota(sql: &mut dyn Sql, call: &OwnedCall, request: &Request) -> SqlRes
     let gets_conditions = !had_conditions && definition.has_conditions();
     if tenant.is_limited() && own > MAX_DEVICES_PER_TENANT {
         // The conditions of a pattern also apply to the monitors below it.
-        let patterns = db::patterns(sql)?;
-        let has_pattern = patterns.iter().any(|pattern| pattern.tenant == tenant);
+        let has_pattern = patterns
+            .all()
+            .iter()
+            .any(|pattern| pattern.tenant == tenant);
         if gets_conditions || has_pattern && existing.is_none() {
             return Err(exceeded("monitors with conditions").into());
         }
     }
 
     if definition.source.is_pattern() {
-        let mut others = db::patterns(sql)?;
+        let mut others = patterns.all();
         others.retain(|other| other.channel != definition.channel);
-        let own = others.iter().filter(|other| other.tenant == tenant);
+        let own = others
+            .iter()
+            .copied()
+            .filter(|other| other.tenant == tenant);
         let conditions = own
             .chain([definition])
             .map(|pattern| pattern.conditions().count().max(1));

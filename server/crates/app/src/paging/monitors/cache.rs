@@ -4,11 +4,13 @@
 use super::condition::Condition;
 use super::db::{self, FEED};
 use super::definition::MonitorDefinition;
+use super::fleet::FleetCache;
 use super::patterns::PatternMonitors;
 use event_listener::Event;
 use hubbub_broker::{Broker, PrivateChannels};
+use hubbub_shared::names::Pattern;
 use hubbub_store::{Error, Sql, feed};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -16,6 +18,8 @@ use std::sync::Arc;
 pub(crate) struct MonitorCache {
     entries: RwLock<Entries>,
     private: Arc<PrivateChannels>,
+    /// The devices of the patterns that have been listed.
+    pub(super) fleets: Mutex<Option<Arc<FleetCache>>>,
     /// Notified after each update.
     pub changed: Event,
 }
@@ -23,6 +27,8 @@ pub(crate) struct MonitorCache {
 struct Entries {
     /// The [`feed::etag`] of the latest change that is included.
     etag: i64,
+    /// The same for the latest change to a probe.
+    probes_etag: i64,
     /// The monitors of single channels that have conditions or a probe.
     channels: BTreeMap<String, Arc<MonitorDefinition>>,
     patterns: Arc<PatternMonitors>,
@@ -32,17 +38,32 @@ struct Entries {
     needs: BTreeMap<String, Vec<String>>,
 }
 
+impl Entries {
+    /// Returns the channels and patterns that have any entry. Some may occur more than once.
+    fn names(&self) -> Vec<String> {
+        let patterns = self.patterns.all().into_iter();
+        (patterns.map(|pattern| &pattern.channel))
+            .chain(self.channels.keys())
+            .chain(&self.public)
+            .chain(self.needs.keys())
+            .cloned()
+            .collect()
+    }
+}
+
 impl MonitorCache {
     pub(crate) fn new(private: Arc<PrivateChannels>) -> MonitorCache {
         MonitorCache {
             entries: RwLock::new(Entries {
                 etag: 0,
+                probes_etag: 0,
                 channels: BTreeMap::new(),
                 public: BTreeSet::new(),
                 needs: BTreeMap::new(),
-                patterns: Arc::new(PatternMonitors::new(Vec::new(), private.clone())),
+                patterns: Arc::new(PatternMonitors::new(private.clone())),
             }),
             private,
+            fleets: Mutex::default(),
             changed: Event::new(),
         }
     }
@@ -52,6 +73,11 @@ impl MonitorCache {
         self.entries.read().etag
     }
 
+    /// Returns a value that changes with [`MonitorCache::probes`].
+    pub(crate) fn probes_etag(&self) -> i64 {
+        self.entries.read().probes_etag
+    }
+
     /// Reads the changes since the last update. Calls must not overlap.
     pub(crate) fn update(&self, sql: &mut dyn Sql, broker: &Broker) -> Result<(), Error> {
         let etag = feed::etag(sql, FEED)?;
@@ -59,58 +85,94 @@ impl MonitorCache {
             return Ok(());
         }
         let changed = feed::keys_between::<String>(sql, FEED, self.etag(), etag)?;
-        let monitors = match &changed {
-            Some(channels) => {
-                let rows = db::load(sql, channels)?;
-                rows.into_iter().map(|row| row.definition).collect()
+        let (changed, monitors) = match changed {
+            Some(names) => {
+                let monitors = db::definitions(sql, &names)?;
+                (names, monitors)
             }
-            None => db::with_criteria(sql)?,
+            None => {
+                let mut monitors = db::with_criteria(sql)?;
+                monitors.extend(db::patterns(sql)?);
+                let mut names = self.entries.read().names();
+                names.extend(monitors.iter().map(|monitor| monitor.channel.clone()));
+                (names, monitors)
+            }
         };
-        let patterns = self.load_patterns(sql)?;
+        let changed_patterns = wildcards(&changed);
 
         let mut entries = self.entries.write();
-        let is_kept = |name: &String| changed.as_ref().is_some_and(|names| !names.contains(name));
-        entries.channels.retain(|name, _| is_kept(name));
-        entries.public.retain(is_kept);
-        entries.needs.retain(|name, _| is_kept(name));
+        for name in &changed {
+            let old = entries.channels.remove(name);
+            if old.is_some_and(|old| old.is_probe()) {
+                entries.probes_etag = etag;
+            }
+            entries.public.remove(name);
+            entries.needs.remove(name);
+        }
+        for pattern in &changed_patterns {
+            Arc::make_mut(&mut entries.patterns).remove(pattern);
+        }
         for monitor in monitors {
             if !monitor.needs.is_empty() {
                 (entries.needs).insert(monitor.channel.clone(), monitor.needs.clone());
             }
+            if monitor.is_probe() {
+                entries.probes_etag = etag;
+            }
             if monitor.listing.is_some() {
                 entries.public.insert(monitor.channel.clone());
             }
-            if monitor.source.is_channel() && !monitor.rules().is_empty() {
+            if monitor.source.is_pattern() {
+                Arc::make_mut(&mut entries.patterns).insert(monitor);
+            } else if monitor.source.is_channel() && !monitor.rules().is_empty() {
                 let name = monitor.channel.clone();
                 entries.channels.insert(name, Arc::new(monitor));
             }
         }
-        entries.patterns = patterns.clone();
         entries.etag = etag;
+        let patterns = entries.patterns.clone();
         drop(entries);
 
-        broker.channels.set_monitored_patterns(patterns.patterns());
+        let monitored = changed_patterns.into_iter().map(|pattern| {
+            let is_monitored = patterns.get(&pattern).is_some();
+            (pattern, is_monitored)
+        });
+        broker.channels.set_monitored_patterns(monitored.collect());
         self.changed.notify(usize::MAX);
         Ok(())
     }
 
-    /// Returns the monitors of patterns that `sql` sees: the cached ones, unless they are out of date.
+    /// Returns the monitors of patterns that `sql` sees: the cached ones, with any later changes.
     pub(crate) fn current_patterns(
         &self,
         sql: &mut dyn Sql,
     ) -> Result<Arc<PatternMonitors>, Error> {
         let etag = feed::etag(sql, FEED)?;
         let entries = self.entries.read();
-        if entries.etag == etag {
-            return Ok(entries.patterns.clone());
-        }
+        let (cached_etag, mut patterns) = (entries.etag, entries.patterns.clone());
         drop(entries);
-        self.load_patterns(sql)
-    }
+        if cached_etag == etag {
+            return Ok(patterns);
+        }
 
-    fn load_patterns(&self, sql: &mut dyn Sql) -> Result<Arc<PatternMonitors>, Error> {
-        let patterns = PatternMonitors::new(db::patterns(sql)?, self.private.clone());
-        Ok(Arc::new(patterns))
+        let monitors = match feed::keys_between::<String>(sql, FEED, cached_etag, etag)? {
+            Some(names) => {
+                let mut changed = Vec::new();
+                for pattern in wildcards(&names) {
+                    Arc::make_mut(&mut patterns).remove(&pattern);
+                    changed.push(pattern.to_string());
+                }
+                db::definitions(sql, &changed)?
+            }
+            None => {
+                patterns = Arc::new(PatternMonitors::new(self.private.clone()));
+                db::patterns(sql)?
+            }
+        };
+        for monitor in monitors {
+            Arc::make_mut(&mut patterns).insert(monitor);
+        }
+        Ok(patterns)
     }
 
     /// Returns the monitors that have a probe, sorted by channel.
@@ -118,6 +180,12 @@ impl MonitorCache {
         let entries = self.entries.read();
         let probes = entries.channels.values().filter(|it| it.is_probe());
         probes.cloned().collect()
+    }
+
+    pub(crate) fn probe_count(&self) -> usize {
+        let entries = self.entries.read();
+        let monitors = entries.channels.values();
+        monitors.filter(|monitor| monitor.is_probe()).count()
     }
 
     /// Returns the channels and patterns whose monitors are on the status page.
@@ -148,6 +216,12 @@ impl MonitorCache {
             patterns: entries.patterns.clone(),
         }
     }
+}
+
+/// Returns those of `names` that are patterns, as opposed to channels.
+fn wildcards(names: &[String]) -> Vec<Pattern> {
+    let patterns = names.iter().filter_map(|name| Pattern::parse(name).ok());
+    patterns.filter(Pattern::has_wildcards).collect()
 }
 
 /// A channel's own monitor, if it judges readings, and the patterns that may cover the channel.

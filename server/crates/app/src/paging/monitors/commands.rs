@@ -4,6 +4,7 @@ use super::db::{self, MonitorRow, TIMER_QUEUE};
 use super::definition::{MonitorDefinition, MonitorSource};
 use super::list::Describer;
 use super::monitor::{Monitor, State, Verdicts};
+use super::patterns::PatternMonitors;
 use super::preview::Preview;
 use super::{add, history, needs, options, state};
 use crate::channels::lookup;
@@ -121,6 +122,7 @@ pub(super) fn locked_channels(name: &str) -> Vec<String> {
 pub(super) fn reply(
     sql: &mut dyn Sql,
     call: &OwnedCall,
+    patterns: &PatternMonitors,
     mut monitor: Monitor,
     summary: String,
     preview: Option<&Preview>,
@@ -149,7 +151,7 @@ pub(super) fn reply(
         reading: preview.map(|preview| preview.reading.clone()),
         targets: paged.len() as u64,
         feedback,
-        monitor: Describer::new(sql, call)?.describe(sql, monitor, false)?,
+        monitor: Describer::new(sql, call, patterns)?.describe(sql, monitor)?,
     })
 }
 
@@ -185,7 +187,7 @@ async fn regenerate(call: Arc<OwnedCall>) -> Result<MonitorReply> {
         };
         let patterns = call.server.effects.monitors.current_patterns(sql)?;
         let monitor = patterns.complete(row, hubbub_store::now(sql)?);
-        reply(sql, call, monitor, summary, None)
+        reply(sql, call, &patterns, monitor, summary, None)
     });
     let reply = write.await?;
     let object = format!("monitor/{}", reply.monitor.channel);

@@ -18,6 +18,9 @@ use std::ops::Range;
 
 /// The change feed of the definitions of monitors. Its keys are channels and patterns.
 pub(super) const FEED: &str = "monitors";
+/// A feed without keys, which advances with the changes that [`changed_since`] does not find: the
+/// deletions of rows, and of their history.
+pub(super) const DELETIONS: &str = "monitor-deletions";
 /// The name of the queue of monitor timers. A timer's key is the monitor's channel.
 pub const TIMER_QUEUE: &str = "monitor-timers";
 
@@ -86,7 +89,37 @@ pub fn channel_of_key(sql: &mut dyn Sql, key: &str) -> Result<Option<String>, Er
 
 /// Returns the rows of these channels and patterns, in no particular order.
 pub(crate) fn load(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<MonitorRow>, Error> {
+    if channels.is_empty() {
+        return Ok(Vec::new());
+    }
     sql.query(select!("channel = ANY($1)"), &[&channels])
+}
+
+/// Like [`load`], without the states.
+pub(super) fn definitions(
+    sql: &mut dyn Sql,
+    channels: &[String],
+) -> Result<Vec<MonitorDefinition>, Error> {
+    let rows = load(sql, channels)?.into_iter();
+    Ok(rows.map(|row| row.definition).collect())
+}
+
+/// Returns a number that grows with each [`update`] and [`touch`].
+pub(super) fn version(sql: &mut dyn Sql) -> Result<i64, Error> {
+    sql.query_one("SELECT coalesce(max(version), 0) FROM monitor", &[])
+}
+
+/// Returns the channels whose rows have changed after a [`version`].
+pub(super) fn changed_since(sql: &mut dyn Sql, version: i64) -> Result<Vec<String>, Error> {
+    let select = "SELECT channel FROM monitor WHERE version > $1 AND scope <> 'pattern'";
+    sql.query(select, &[&version])
+}
+
+/// Marks the row of a channel as changed.
+pub(super) fn touch(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
+    let update =
+        "UPDATE monitor SET version = (SELECT max(version) + 1 FROM monitor) WHERE channel = $1";
+    sql.execute(update, &[&channel]).map(drop)
 }
 
 /// Returns the monitors of all patterns.
@@ -169,7 +202,8 @@ pub(crate) fn update(
     let update = "UPDATE monitor SET every_s = $2, cron = $3, tz = $4, grace_s = $5, priority = $6,
             armed_ms = $7, success_ms = $8, excused_ms = $9, failure = $10, is_passing = $11,
             is_down = $12, counts_activity = $13, runs = $14, scope = $15, inherits_schedule = $16,
-            verdicts = $17, is_alerting = $18, judged_hlc = $19
+            verdicts = $17, is_alerting = $18, judged_hlc = $19,
+            version = (SELECT max(version) + 1 FROM monitor)
         WHERE channel = $1";
     let schedule = state.schedule.as_ref();
     let scope = match definition.source {
@@ -343,6 +377,7 @@ pub fn delete(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     let Some(scope) = sql.query_opt::<String>(delete, &[&channel])? else {
         return Ok(());
     };
+    feed::advance(sql, DELETIONS)?;
     queue::cancel_timers(sql, TIMER_QUEUE, &[channel.to_owned()])?;
     match &*scope {
         "channel" => channels::set_monitored(sql, channel, false)?,
@@ -382,9 +417,13 @@ pub fn transfer(
     owner: &Principal,
     new_owner: &Principal,
 ) -> Result<(), Error> {
-    let update = "UPDATE monitor SET owner = $2 WHERE owner = $1";
-    sql.execute(update, &[&owner.to_json(), &new_owner.to_json()])
-        .map(drop)
+    let update = "UPDATE monitor SET owner = $2 WHERE owner = $1 RETURNING channel, scope";
+    let rows = sql.query::<(String, String)>(update, &[&owner.to_json(), &new_owner.to_json()])?;
+    // The devices of a pattern have the owner that the caches know.
+    for (pattern, _) in rows.iter().filter(|(_, scope)| scope == "pattern") {
+        announce(sql, pattern)?;
+    }
+    Ok(())
 }
 
 impl FromRow for MonitorDefinition {

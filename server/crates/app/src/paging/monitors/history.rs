@@ -4,10 +4,10 @@
 //! held or resolved by hand.
 
 use super::monitor::Monitor;
-use super::state;
+use super::{db, state};
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::limits::{MAX_STATE_CHANGES, MAX_UPTIME_SPAN};
-use hubbub_store::{Error, HubLock, Sql, SqlExt};
+use hubbub_store::{Error, HubLock, Sql, SqlExt, feed};
 use std::collections::HashMap;
 use std::ops::Range;
 
@@ -60,6 +60,7 @@ pub(super) fn record(
     let upsert = "INSERT INTO monitor_change (channel, at_ms, is_up) VALUES ($1, $2, $3)
         ON CONFLICT (channel, at_ms) DO UPDATE SET is_up = excluded.is_up";
     sql.execute(upsert, &[channel, &at, &is_up])?;
+    db::touch(sql, channel)?;
 
     // The last change before the longest span gives the state at its start.
     let trim = "DELETE FROM monitor_change WHERE channel = $1 AND at_ms < (
@@ -81,6 +82,9 @@ pub(super) fn load(
     let select = "SELECT channel, at_ms, is_up FROM monitor_change WHERE channel = ANY($1)
         ORDER BY channel, at_ms";
     let mut changes = HashMap::<_, Vec<_>>::new();
+    if channels.is_empty() {
+        return Ok(changes);
+    }
     for (channel, change) in sql.query::<(String, StateChange)>(select, &[&channels])? {
         changes.entry(channel).or_default().push(change);
     }
@@ -106,6 +110,6 @@ pub(super) fn outages(
 /// Deletes the changes that a clock that was ahead has left in the future. The timers of the monitors
 /// then store their states again.
 pub(crate) fn rewind(sql: &mut dyn HubLock, now: Timestamp) -> Result<(), Error> {
-    sql.execute("DELETE FROM monitor_change WHERE at_ms > $1", &[&now])
-        .map(drop)
+    sql.execute("DELETE FROM monitor_change WHERE at_ms > $1", &[&now])?;
+    feed::advance(sql, db::DELETIONS).map(drop)
 }

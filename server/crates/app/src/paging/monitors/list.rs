@@ -2,6 +2,7 @@
 
 use super::db;
 use super::definition::{MonitorDefinition, MonitorSchedule, MonitorSource};
+use super::fleet::Fleets;
 use super::monitor::{Monitor, Run};
 use super::patterns::PatternMonitors;
 use super::rules::{PROBE_KEY, Rule, RuleState};
@@ -20,11 +21,11 @@ use hubbub_shared::protocol::delivery::{
     ConditionInfo, MonitorInfo, MonitorState, MonitorsReply, ProbeInfo, RunInfo,
 };
 use hubbub_shared::protocol::error::ProtocolError;
-use hubbub_shared::protocol::limits::{MAX_MONITORS_PER_TENANT, MAX_UPTIME_SPAN};
+use hubbub_shared::protocol::limits::MAX_UPTIME_SPAN;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::spec::MonitorSpec;
 use hubbub_shared::{Timestamp, clock, duration};
-use hubbub_store::Sql;
+use hubbub_store::{Reader, Sql};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,16 +76,13 @@ pub(crate) async fn monitors(call: Arc<OwnedCall>) -> Result<Reply> {
             .take(named.len() + lists::READ_ROWS)
             .collect();
 
-        let mut describer = Describer::new(sql, call)?;
+        let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        let mut describer = Describer::new(sql, call, &patterns)?;
         if !is_configured {
-            describer.period = Some(UptimePeriod::load(sql, span, describer.now)?);
+            let now = describer.now;
+            describer.period = Some(UptimePeriod::load(sql, now - span..now)?);
         }
-        let mut monitors = Vec::new();
-        for monitor in describer.load(sql, &channels)? {
-            let is_named = named.contains(&monitor.definition.channel);
-            monitors.push(describer.describe(sql, monitor, is_named)?);
-        }
-        describer.add_uptimes(sql, &mut monitors)?;
+        let mut monitors = describer.list(sql, &channels, &named)?;
         let is_first = |info: &MonitorInfo| after.is_none() && info.state <= MonitorState::Warning;
         monitors.sort_by_cached_key(|info| (!is_first(info), info.channel.clone()));
         let mut truncated = false;
@@ -112,26 +110,27 @@ fn parse_span(command: &Command<'_>) -> Result<Duration> {
 /// Describes monitors for one caller.
 pub(super) struct Describer<'a> {
     call: &'a OwnedCall,
-    patterns: Arc<PatternMonitors>,
+    patterns: &'a PatternMonitors,
     table: Arc<DeliveryTable>,
     /// Set if the descriptions have uptimes.
     period: Option<UptimePeriod>,
     outages: Vec<Range<Timestamp>>,
     now: Timestamp,
-    /// How many more devices of patterns may be loaded. It bounds the cost of a list.
-    device_budget: usize,
 }
 
 impl<'a> Describer<'a> {
-    pub(super) fn new(sql: &mut dyn Sql, call: &'a OwnedCall) -> SqlResult<Describer<'a>> {
+    pub(super) fn new(
+        sql: &mut dyn Sql,
+        call: &'a OwnedCall,
+        patterns: &'a PatternMonitors,
+    ) -> SqlResult<Describer<'a>> {
         Ok(Describer {
             call,
-            patterns: call.server.effects.monitors.current_patterns(sql)?,
+            patterns,
             table: call.server.delivery.table(),
             period: None,
             outages: liveness::outages(sql)?,
             now: hubbub_store::now(sql)?,
-            device_budget: 2 * MAX_MONITORS_PER_TENANT,
         })
     }
 
@@ -142,31 +141,64 @@ impl<'a> Describer<'a> {
         Ok(monitors.filter(|monitor| !monitor.is_obsolete()).collect())
     }
 
-    /// Describes a monitor. If `is_detailed`, the description has a channel's
-    /// runs, or all devices of a pattern.
+    /// Describes the monitors of `channels`, which the caller must be allowed to read. Those that are
+    /// `named` have their runs, or all their devices.
+    fn list(
+        &self,
+        sql: &mut dyn Reader,
+        channels: &[String],
+        named: &[String],
+    ) -> SqlResult<Vec<MonitorInfo>> {
+        let server = &self.call.server;
+        let mut fleets = Fleets::new(&server.effects.monitors, &server.access, self.now);
+        let mut infos = Vec::new();
+        for mut monitor in self.load(sql, channels)? {
+            let mut info = self.describe_row(&mut monitor);
+            let definition = &monitor.definition;
+            let is_detailed = named.contains(&definition.channel);
+            if definition.source.is_pattern() {
+                // Whoever may read a pattern may read all its devices.
+                let sample = fleets.read(sql, &definition.channel, |fleet| {
+                    info.device_count = Some(fleet.device_count() as u64);
+                    info.uptime = self.period.as_ref().map(|period| fleet.uptime(period));
+                    let is_silenced =
+                        |channel: &str| self.table.silence(channel, self.now).is_some();
+                    if is_detailed {
+                        fleet.sample(lists::READ_ROWS, MonitorState::Up, is_silenced)
+                    } else {
+                        fleet.sample(MAX_LISTED_DEVICES, MonitorState::Running, is_silenced)
+                    }
+                })?;
+                self.summarize(definition, self.load(sql, &sample)?, &mut info, is_detailed);
+                self.add_uptimes(sql, &mut info.devices)?;
+            } else if is_detailed && !definition.is_probe() {
+                info.runs = monitor.state.runs.iter().rev().map(describe_run).collect();
+            }
+            infos.push(info);
+        }
+        self.add_uptimes(sql, &mut infos)?;
+        Ok(infos)
+    }
+
+    /// Describes a monitor, which need not be stored.
     pub(super) fn describe(
-        &mut self,
+        &self,
         sql: &mut dyn Sql,
         mut monitor: Monitor,
-        is_detailed: bool,
     ) -> SqlResult<MonitorInfo> {
         let mut info = self.describe_row(&mut monitor);
         if monitor.definition.source.is_pattern() {
-            self.summarize_devices(sql, &monitor.definition, &mut info, is_detailed)?;
-        } else if is_detailed && !monitor.definition.is_probe() {
-            info.runs = monitor.state.runs.iter().rev().map(describe_run).collect();
+            self.summarize_devices(sql, &monitor.definition, &mut info)?;
         }
         Ok(info)
     }
 
-    /// Sets the devices in the description of a pattern, which takes the state of the worst. Unless
-    /// `is_detailed`, they are only the first that are not up.
+    /// Calls [`Describer::summarize`] with all devices that the caller may see.
     pub(super) fn summarize_devices(
-        &mut self,
+        &self,
         sql: &mut dyn Sql,
         pattern: &MonitorDefinition,
         info: &mut MonitorInfo,
-        is_detailed: bool,
     ) -> SqlResult<()> {
         let visibility = self.call.visibility();
         let mut channels = db::matching(sql, &Pattern::parse(&pattern.channel)?)?;
@@ -175,16 +207,8 @@ impl<'a> Describer<'a> {
                 && visibility.includes(SubjectKind::Channel, channel)
         });
         info.device_count = Some(channels.len() as u64);
-        channels.truncate(self.device_budget.max(MAX_LISTED_DEVICES));
-        self.device_budget = self.device_budget.saturating_sub(channels.len());
-
-        let devices = self.load(sql, &channels)?;
-        if let Some(period) = &self.period {
-            let tallies = period.tally(sql, &self.call.server.access, &channels)?;
-            info.uptime = Some(period.describe(&tallies));
-        }
-        self.summarize(pattern, devices, info, is_detailed);
-        self.add_uptimes(sql, &mut info.devices)
+        self.summarize(pattern, self.load(sql, &channels)?, info, false);
+        Ok(())
     }
 
     /// Sets the uptimes of the `monitors` that have none yet, if the descriptions have uptimes.
@@ -192,15 +216,17 @@ impl<'a> Describer<'a> {
         let Some(period) = &self.period else {
             return Ok(());
         };
-        let channels = Vec::from_iter(monitors.iter().map(|info| info.channel.clone()));
-        let tallies = period.tally(sql, &self.call.server.access, &channels)?;
-        for (info, tally) in monitors.iter_mut().zip(&tallies) {
-            info.uptime.get_or_insert_with(|| period.describe([tally]));
+        let lacking = Vec::from_iter(monitors.iter_mut().filter(|info| info.uptime.is_none()));
+        let channels = Vec::from_iter(lacking.iter().map(|info| info.channel.clone()));
+        let uptimes = period.uptimes(sql, &self.call.server.access, &channels)?;
+        for (info, uptime) in lacking.into_iter().zip(uptimes) {
+            info.uptime = Some(uptime);
         }
         Ok(())
     }
 
-    /// Like [`Describer::summarize_devices`], for these `devices`.
+    /// Sets the `devices` in the description of a pattern, which takes the state of the worst. Unless
+    /// `is_detailed`, it keeps only the first that are not up.
     pub(super) fn summarize(
         &self,
         pattern: &MonitorDefinition,

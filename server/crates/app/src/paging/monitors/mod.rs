@@ -19,6 +19,7 @@ pub mod db;
 pub mod definition;
 mod faults;
 mod fields;
+mod fleet;
 pub(crate) mod history;
 mod hold;
 mod impact;

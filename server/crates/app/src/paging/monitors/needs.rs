@@ -73,7 +73,8 @@ pub(super) fn check(
     now: Timestamp,
 ) -> SqlResult<()> {
     let channel = &monitor.channel;
-    let changed = monitor.source.is_pattern().then(|| patterns.with(monitor));
+    let is_changed = monitor.source.is_pattern() && !monitor.needs.is_empty();
+    let changed = is_changed.then(|| patterns.with(monitor));
     let patterns = changed.as_ref().unwrap_or(patterns);
     for need in &monitor.needs {
         let causes = causes(sql, patterns, std::slice::from_ref(need), now)?;

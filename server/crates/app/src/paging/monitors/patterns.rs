@@ -12,7 +12,7 @@ use super::monitor::{Monitor, Verdicts};
 use super::rules::Rule;
 use crate::context::usage::{self, StoredResource, StoredUsage};
 use crate::paging::alerts;
-use hubbub_broker::PrivateChannels;
+use hubbub_broker::{PatternTree, PrivateChannels};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::alert::HEARTBEAT_KEY;
 use hubbub_shared::names::Pattern;
@@ -26,57 +26,81 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 /// The monitors of all patterns.
+#[derive(Clone)]
 pub(crate) struct PatternMonitors {
-    /// The most specific come first.
-    monitors: Vec<(Pattern, MonitorDefinition)>,
+    tree: PatternTree<PatternMonitor>,
     private: Arc<PrivateChannels>,
 }
 
+#[derive(Clone)]
+struct PatternMonitor {
+    pattern: Pattern,
+    definition: MonitorDefinition,
+}
+
+impl AsRef<Pattern> for PatternMonitor {
+    fn as_ref(&self) -> &Pattern {
+        &self.pattern
+    }
+}
+
 impl PatternMonitors {
-    pub(crate) fn new(
-        monitors: Vec<MonitorDefinition>,
-        private: Arc<PrivateChannels>,
-    ) -> PatternMonitors {
-        let mut monitors: Vec<_> = monitors
-            .into_iter()
-            .filter_map(|monitor| Some((Pattern::parse(&monitor.channel).ok()?, monitor)))
-            .collect();
-        monitors.sort_by_cached_key(|(pattern, _)| {
-            let text = pattern.as_str();
-            let literals = text.split('.').filter(|it| !matches!(*it, "*" | ">"));
-            (
-                Reverse(literals.count()),
-                text.ends_with('>'),
-                text.to_owned(),
-            )
-        });
-        PatternMonitors { monitors, private }
+    pub(crate) fn new(private: Arc<PrivateChannels>) -> PatternMonitors {
+        PatternMonitors {
+            tree: PatternTree::default(),
+            private,
+        }
+    }
+
+    /// Adds the monitor of a pattern, in place of any previous one.
+    pub(super) fn insert(&mut self, definition: MonitorDefinition) {
+        if let Ok(pattern) = Pattern::parse(&definition.channel) {
+            self.tree.remove(&pattern);
+            self.tree.insert(PatternMonitor {
+                pattern,
+                definition,
+            });
+        }
+    }
+
+    pub(super) fn remove(&mut self, pattern: &Pattern) {
+        self.tree.remove(pattern);
+    }
+
+    pub(super) fn get(&self, pattern: &Pattern) -> Option<MonitorDefinition> {
+        Some(self.tree.find(pattern)?.definition.clone())
     }
 
     /// Returns the monitors with `changed` in place of that of the same pattern.
     pub(super) fn with(&self, changed: &MonitorDefinition) -> PatternMonitors {
-        let all = self.monitors.iter().map(|(_, monitor)| monitor);
-        let others = all.filter(|monitor| monitor.channel != changed.channel);
-        PatternMonitors::new(
-            others.chain([changed]).cloned().collect(),
-            self.private.clone(),
-        )
+        let mut monitors = self.clone();
+        monitors.insert(changed.clone());
+        monitors
     }
 
     /// Returns the monitors as if there were only `monitor`.
     pub(super) fn only(&self, monitor: &MonitorDefinition) -> PatternMonitors {
-        PatternMonitors::new(vec![monitor.clone()], self.private.clone())
+        PatternMonitors::new(self.private.clone()).with(monitor)
     }
 
-    pub(crate) fn patterns(&self) -> impl Iterator<Item = Pattern> {
-        self.monitors.iter().map(|(pattern, _)| pattern.clone())
+    /// Returns the monitors in no particular order.
+    pub(super) fn all(&self) -> Vec<&MonitorDefinition> {
+        let mut all = Vec::new();
+        self.tree.for_each(&mut |node| all.push(&node.definition));
+        all
     }
 
     /// Returns the monitors that cover a channel, the most specific first.
     pub(crate) fn covering(&self, channel: &str) -> Vec<&MonitorDefinition> {
-        let covering = (self.monitors.iter())
-            .filter(|(pattern, monitor)| pattern.matches(channel) && self.covers(monitor, channel));
-        covering.map(|(_, monitor)| monitor).collect()
+        let mut covering = Vec::new();
+        (self.tree).for_each_match(channel, &mut |node| covering.push(&node.definition));
+        covering.retain(|monitor| self.covers(monitor, channel));
+        covering.sort_by_key(|&monitor| {
+            let text = monitor.channel.as_str();
+            let literals = text.split('.').filter(|token| !matches!(*token, "*" | ">"));
+            (Reverse(literals.count()), text.ends_with('>'), text)
+        });
+        covering
     }
 
     /// Returns `true` if the monitor of a pattern covers a channel that the pattern matches.

@@ -62,25 +62,28 @@ pub(crate) async fn run(server: Arc<Server>) {
             servers.push(own_name.clone());
         }
 
-        let current = Some((cache.etag(), servers.clone()));
+        let current = Some((cache.probes_etag(), servers.clone()));
         if current != applied {
+            let has_same_servers = applied.is_some_and(|(_, previous)| previous == servers);
             applied = current;
             let mut old = std::mem::take(&mut tasks);
             for monitor in cache.probes() {
-                let channel = monitor.channel.clone();
-                let owner = servers.iter().max_by_key(|name| digest(&[name, &channel]));
-                if owner != Some(&own_name) {
+                let channel = &monitor.channel;
+                let is_running = old.get(channel).is_some_and(|task| task.monitor == monitor);
+                let owner = || servers.iter().max_by_key(|name| digest(&[name, channel]));
+                let is_own = is_running && has_same_servers || owner() == Some(&own_name);
+                if !is_own {
                     continue;
                 }
-                if old
-                    .get(&channel)
-                    .is_some_and(|task| task.monitor == monitor)
-                {
-                    tasks.extend(old.remove_entry(&channel));
+                if is_running {
+                    tasks.extend(old.remove_entry(channel));
                     continue;
                 }
                 next_start = (next_start + START_SPACING).max(clock::now());
-                tasks.insert(channel, ProbeTask::spawn(&server, monitor, next_start));
+                tasks.insert(
+                    channel.clone(),
+                    ProbeTask::spawn(&server, monitor, next_start),
+                );
             }
             for (channel, task) in &old {
                 task.handle.abort();

@@ -5,6 +5,7 @@ use super::rules::Rule;
 use super::{history, state, texts};
 use hubbub_shared::Timestamp;
 use hubbub_shared::protocol::delivery::{MonitorState, RunStatus};
+use hubbub_shared::protocol::uptime::PublicState;
 use std::ops::Range;
 
 /// Applies what the time has changed, such as a run that an outage excuses, before the monitor's timer
@@ -93,4 +94,15 @@ pub(super) fn held_by(monitor: &Monitor) -> Option<&str> {
     let mut errors = monitor.active_rules().filter(|(rule, _)| !rule.is_warning);
     let has_alert = errors.any(|(_, state)| state.is_some_and(|state| state.is_open));
     (monitor.state.held_by()).filter(|_| !has_alert && !monitor.state.is_down)
+}
+
+/// Returns the state that the status page shows, unless the monitor is silenced.
+pub(super) fn public_state(monitor: &Monitor, now: Timestamp) -> PublicState {
+    match (history::is_up(monitor, now), status(monitor, now).0) {
+        (None, _) => PublicState::Unknown,
+        (Some(true), MonitorState::Late) if monitor.definition.is_probe() => PublicState::Unknown,
+        (Some(false), MonitorState::Down) => PublicState::Down,
+        (Some(false), _) | (_, MonitorState::Down) => PublicState::Unstable,
+        (Some(true), _) => PublicState::Up,
+    }
 }

@@ -1,18 +1,16 @@
 //! Keeps the content of the public status page in memory, so that a visit reads nothing.
 
-use super::monitor::Monitor;
+use super::fleet::Fleets;
 use super::uptime::{self, UptimePeriod};
-use super::{db, history, status};
+use super::{db, status};
 use crate::context::{Result, Server, SqlResult};
 use crate::paging::health::liveness;
 use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
-use hubbub_shared::names::Pattern;
-use hubbub_shared::protocol::delivery::MonitorState;
+use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::uptime::{PublicMonitor, PublicState, StatusPage};
-use hubbub_shared::{Timestamp, clock};
-use hubbub_store::Sql;
+use hubbub_store::Reader;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,12 +38,14 @@ pub(crate) async fn keep_current(server: Arc<Server>) {
         // A server that cannot write has not recorded the latest checks.
         if server.delivery.is_available() {
             let tenant = Tenant::default().id;
-            let read = (server.store).query(tenant, move |sql| load(sql, &reader, &names));
+            let read = (server.store).scan(tenant, move |sql| load(sql, &reader, &names));
             if let Ok(page) = read.await {
                 *current.lock() = Some((started, Arc::new(page)));
             }
         }
-        rt::sleep(MIN_REFRESH_INTERVAL).await;
+        // While many monitors are being changed, a long page takes only a tenth of a thread.
+        let pause = 10 * clock::since(started);
+        rt::sleep(pause.clamp(MIN_REFRESH_INTERVAL, REFRESH_INTERVAL)).await;
         rt::timeout_at(started + REFRESH_INTERVAL, changed).await;
     }
 }
@@ -75,42 +75,48 @@ impl Server {
 }
 
 /// Reads the public monitors of the channels and patterns with these `names`.
-fn load(sql: &mut dyn Sql, server: &Server, names: &[String]) -> SqlResult<StatusPage> {
+fn load(sql: &mut dyn Reader, server: &Server, names: &[String]) -> SqlResult<StatusPage> {
     let now = hubbub_store::now(sql)?;
     let patterns = server.effects.monitors.current_patterns(sql)?;
     let outages = liveness::outages(sql)?;
-    let period = UptimePeriod::load(sql, uptime::DEFAULT_SPAN, now)?;
+    let period = UptimePeriod::load(sql, now - uptime::DEFAULT_SPAN..now)?;
     let table = server.delivery.table();
+    let shown = |channel: &str, state: PublicState| match table.silence(channel, now) {
+        Some(_) => PublicState::Maintenance,
+        None => state,
+    };
 
+    let mut fleets = Fleets::new(&server.effects.monitors, &server.access, now);
     let mut monitors = Vec::new();
     for row in db::load(sql, names)? {
         let Some(listing) = row.definition.listing.clone() else {
             continue;
         };
-        let rows = if row.definition.source.is_pattern() {
-            let mut devices = db::matching(sql, &Pattern::parse(&row.definition.channel)?)?;
-            devices.retain(|device| patterns.covers(&row.definition, device));
-            db::load(sql, &devices)?
+        let channel = row.definition.channel.clone();
+        let (state, uptime) = if row.definition.source.is_pattern() {
+            fleets.read(sql, &channel, |fleet| {
+                let states = fleet
+                    .public_states()
+                    .map(|(device, state)| shown(device, state));
+                (
+                    states.min().unwrap_or(PublicState::Unknown),
+                    fleet.uptime(&period),
+                )
+            })?
         } else {
-            vec![row]
-        };
-
-        let mut channels = Vec::new();
-        let mut states = Vec::new();
-        for row in rows {
             let mut monitor = patterns.complete(row, now);
             status::anticipate(&mut monitor, &outages, now);
-            states.push(match table.silence(&monitor.definition.channel, now) {
-                Some(_) => PublicState::Maintenance,
-                None => public_state(&monitor, now),
-            });
-            channels.push(monitor.definition.channel);
-        }
+            let state = shown(&channel, status::public_state(&monitor, now));
+            (
+                state,
+                period.uptimes(sql, &server.access, &[channel])?.remove(0),
+            )
+        };
         monitors.push(PublicMonitor {
             name: listing.name,
-            state: states.into_iter().min().unwrap_or(PublicState::Unknown),
+            state,
             note: listing.note,
-            uptime: period.describe(&period.tally(sql, &server.access, &channels)?),
+            uptime,
         });
     }
     monitors.sort_by_cached_key(|monitor| monitor.name.to_lowercase());
@@ -119,14 +125,4 @@ fn load(sql: &mut dyn Sql, server: &Server, names: &[String]) -> SqlResult<Statu
         stale: false,
         monitors,
     })
-}
-
-fn public_state(monitor: &Monitor, now: Timestamp) -> PublicState {
-    match (history::is_up(monitor, now), status::status(monitor, now).0) {
-        (None, _) => PublicState::Unknown,
-        (Some(true), MonitorState::Late) if monitor.definition.is_probe() => PublicState::Unknown,
-        (Some(false), MonitorState::Down) => PublicState::Down,
-        (Some(false), _) | (_, MonitorState::Down) => PublicState::Unstable,
-        (Some(true), _) => PublicState::Up,
-    }
 }

@@ -11,7 +11,8 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::uptime::{Uptime, UptimeBar};
 use hubbub_store::{Error, Sql};
-use std::collections::HashMap;
+use std::array;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -19,16 +20,63 @@ use std::time::Duration;
 pub(super) const DEFAULT_SPAN: Duration = Duration::from_hours(30 * 24);
 const BARS: usize = 30;
 
-/// The milliseconds that one or several monitors have spent up, down and in maintenance, in each bar.
-#[derive(Default)]
-pub(super) struct Tally {
-    bars: [[u64; 3]; BARS],
-    monitors: u64,
-}
+/// A number for each of [`UP`], [`DOWN`] and [`MAINTENANCE`].
+type Counts = [i64; 3];
 
 const UP: usize = 0;
 const DOWN: usize = 1;
 const MAINTENANCE: usize = 2;
+
+/// By how much the numbers of monitors in each state change, at the times at which they do.
+pub(super) type Deltas = BTreeMap<Timestamp, Counts>;
+
+/// The numbers of monitors in each state over time. It has prefix sums, so the cost of an uptime is
+/// logarithmic in the number of changes.
+#[derive(Default)]
+pub(super) struct Timeline(Vec<Step>);
+
+#[derive(Default, Clone, Copy)]
+struct Step {
+    at: Timestamp,
+    /// The numbers of monitors from then on.
+    monitors: Counts,
+    /// The milliseconds that all monitors have spent in each state until then.
+    total_ms: Counts,
+}
+
+impl Timeline {
+    /// Adds `deltas`. The cost is linear in the number of steps that follow the first of them.
+    pub(super) fn apply(&mut self, mut deltas: Deltas) {
+        deltas.retain(|_, delta| *delta != Counts::default());
+        let Some((&first, _)) = deltas.first_key_value() else {
+            return;
+        };
+        let kept = self.0.partition_point(|step| step.at < first);
+        let later = self.0.split_off(kept);
+        let mut previous = self.at(first);
+        for step in later {
+            let delta = deltas.entry(step.at).or_default();
+            *delta =
+                array::from_fn(|kind| delta[kind] + step.monitors[kind] - previous.monitors[kind]);
+            previous = step;
+        }
+        for (at, delta) in deltas {
+            let mut step = self.at(at);
+            step.monitors = array::from_fn(|kind| step.monitors[kind] + delta[kind]);
+            self.0.push(step);
+        }
+    }
+
+    /// Returns the numbers `at` any time.
+    fn at(&self, at: Timestamp) -> Step {
+        let earlier = &self.0[..self.0.partition_point(|step| step.at <= at)];
+        let mut step = earlier.last().copied().unwrap_or_default();
+        for (total_ms, monitors) in step.total_ms.iter_mut().zip(step.monitors) {
+            *total_ms += monitors * at.ms_since(step.at);
+        }
+        Step { at, ..step }
+    }
+}
 
 /// Something that changes how time counts.
 enum Event {
@@ -39,20 +87,20 @@ enum Event {
     Silence(i32),
 }
 
-/// A period that ends now, with the outages and the silences in it.
+/// A period, with the outages and the silences in it.
+#[derive(PartialEq)]
 pub(super) struct UptimePeriod {
     period: Range<Timestamp>,
     outages: Vec<Range<Timestamp>>,
     /// The periods in which each channel or pattern was silenced.
-    silences: HashMap<String, Vec<Range<Timestamp>>>,
+    silences: BTreeMap<String, Vec<Range<Timestamp>>>,
     /// The keys of `silences` that have wildcards.
     wildcards: Vec<Pattern>,
 }
 
 impl UptimePeriod {
-    pub(super) fn load(sql: &mut dyn Sql, span: Duration, now: Timestamp) -> Result<Self, Error> {
-        let period = now - span..now;
-        let mut silences = HashMap::<_, Vec<_>>::new();
+    pub(super) fn load(sql: &mut dyn Sql, period: Range<Timestamp>) -> Result<Self, Error> {
+        let mut silences = BTreeMap::<_, Vec<_>>::new();
         for (pattern, silence) in silences::db::periods(sql, &period)? {
             silences.entry(pattern).or_default().push(silence);
         }
@@ -65,103 +113,99 @@ impl UptimePeriod {
         })
     }
 
-    /// Returns the tallies of the monitors of `channels`, in their order.
-    pub(super) fn tally(
+    /// Returns the uptimes of the monitors of `channels`, in their order.
+    pub(super) fn uptimes(
         &self,
         sql: &mut dyn Sql,
         access: &AccessControl,
         channels: &[String],
-    ) -> Result<Vec<Tally>, Error> {
+    ) -> Result<Vec<Uptime>, Error> {
         let changes = history::load(sql, channels)?;
-        let tally = |channel: &String| {
-            let wildcards = (self.wildcards.iter())
-                .filter(|pattern| pattern.matches(channel) && !access.is_private(channel));
-            let patterns = wildcards.map(Pattern::as_str).chain([channel.as_str()]);
-            let silences = patterns.filter_map(|pattern| self.silences.get(pattern));
+        let uptime = |channel: &String| {
             let changes = changes.get(channel).map_or(&[][..], Vec::as_slice);
-            self.sweep(changes, silences.flatten())
+            let mut deltas = Deltas::new();
+            self.sweep(access, channel, changes, 1, &mut deltas);
+            let mut timeline = Timeline::default();
+            timeline.apply(deltas);
+            self.average(&timeline, 1)
         };
-        Ok(channels.iter().map(tally).collect())
+        Ok(channels.iter().map(uptime).collect())
     }
 
-    fn sweep<'a>(
+    /// Adds the monitor of a channel to `deltas` if `weight` is 1, and takes it out again if that is -1.
+    pub(super) fn sweep(
         &self,
+        access: &AccessControl,
+        channel: &str,
         changes: &[StateChange],
-        silences: impl Iterator<Item = &'a Range<Timestamp>>,
-    ) -> Tally {
+        weight: i64,
+        deltas: &mut Deltas,
+    ) {
         let mut events = Vec::from_iter(changes.iter().map(|&(at, up)| (at, Event::State(up))));
         for outage in &self.outages {
             events.push((outage.start, Event::Outage(1)));
             events.push((outage.end, Event::Outage(-1)));
         }
-        for silence in silences {
+        let wildcards = (self.wildcards.iter())
+            .filter(|pattern| pattern.matches(channel) && !access.is_private(channel));
+        let patterns = wildcards.map(Pattern::as_str).chain([channel]);
+        for silence in patterns
+            .filter_map(|pattern| self.silences.get(pattern))
+            .flatten()
+        {
             events.push((silence.start, Event::Silence(1)));
             events.push((silence.end, Event::Silence(-1)));
         }
-        events.push((self.period.end, Event::State(None)));
         events.sort_by_key(|(at, _)| *at);
 
-        let mut tally = Tally {
-            monitors: 1,
-            ..Tally::default()
-        };
-        // Before its first change, the monitor did not exist.
-        let mut since = changes.first().map_or(self.period.end, |(at, _)| *at);
-        let (mut is_up, mut outages, mut silences) = (None, 0, 0);
+        let (mut state, mut outages, mut silences) = (None, 0, 0);
+        let mut previous = None;
         for (at, event) in events {
-            let kind = match is_up {
-                _ if silences > 0 => Some(MAINTENANCE),
-                Some(is_up) if outages == 0 => Some(if is_up { UP } else { DOWN }),
-                _ => None,
-            };
-            if let Some(kind) = kind {
-                self.count(&mut tally, kind, since..at);
-            }
-            since = since.max(at);
             match event {
-                Event::State(state) => is_up = state,
+                Event::State(is_up) => state = Some(is_up),
                 Event::Outage(change) => outages += change,
                 Event::Silence(change) => silences += change,
             }
-        }
-        tally
-    }
-
-    /// Adds the part of `time` that is within the period to the bars that it overlaps.
-    fn count(&self, tally: &mut Tally, kind: usize, time: Range<Timestamp>) {
-        let span_ms = self.period.end.ms_since(self.period.start);
-        let offset_ms = |at: Timestamp| at.ms_since(self.period.start).clamp(0, span_ms) as u64;
-        let bar_ms = (span_ms as u64).div_ceil(BARS as u64);
-        let (mut start, end) = (offset_ms(time.start), offset_ms(time.end));
-        while start < end {
-            let index = start / bar_ms;
-            let next = end.min((index + 1) * bar_ms);
-            tally.bars[index as usize][kind] += next - start;
-            start = next;
-        }
-    }
-
-    /// Returns the uptime of one monitor, or the average of several.
-    pub(super) fn describe<'a>(&self, tallies: impl IntoIterator<Item = &'a Tally>) -> Uptime {
-        let mut sum = Tally::default();
-        for tally in tallies {
-            sum.monitors += tally.monitors;
-            let totals = sum.bars.as_flattened_mut().iter_mut();
-            for (total, ms) in totals.zip(tally.bars.as_flattened()) {
-                *total += ms;
+            // Before its first change, the monitor did not exist.
+            let kind = match state {
+                Some(_) if silences > 0 => Some(MAINTENANCE),
+                Some(Some(is_up)) if outages == 0 => Some(if is_up { UP } else { DOWN }),
+                _ => None,
+            };
+            if kind == previous {
+                continue;
             }
+            let delta = deltas.entry(at).or_default();
+            if let Some(previous) = previous {
+                delta[previous] -= weight;
+            }
+            if let Some(kind) = kind {
+                delta[kind] += weight;
+            }
+            previous = kind;
         }
+    }
 
-        let [up, down] = [UP, DOWN].map(|kind| sum.bars.iter().map(|bar| bar[kind]).sum::<u64>());
-        let hundredths = (u128::from(up) * 10_000).checked_div(u128::from(up + down));
-        let seconds = |ms: u64| ms.div_ceil(1000 * sum.monitors.max(1));
-        let bars = sum.bars.iter().map(|bar| UptimeBar {
-            up_s: seconds(bar[UP]),
-            down_s: seconds(bar[DOWN]),
-            maintenance_s: seconds(bar[MAINTENANCE]),
+    /// Returns the average uptime of the `monitors` that a timeline has.
+    pub(super) fn average(&self, timeline: &Timeline, monitors: usize) -> Uptime {
+        let Range { start, end } = self.period;
+        let bar_ms = (end.ms_since(start) as u64).div_ceil(BARS as u64) as i64;
+        let bounds: [Counts; BARS + 1] = array::from_fn(|bar| {
+            timeline
+                .at(end.min(start.add_ms(bar as i64 * bar_ms)))
+                .total_ms
+        });
+
+        let [up, down] = [UP, DOWN].map(|kind| (bounds[BARS][kind] - bounds[0][kind]) as u128);
+        let hundredths = (up * 10_000).checked_div(up + down);
+        let seconds = |ms: i64| (ms as u64).div_ceil(1000 * monitors.max(1) as u64);
+        let bars = bounds.array_windows().map(|[start, end]| UptimeBar {
+            up_s: seconds(end[UP] - start[UP]),
+            down_s: seconds(end[DOWN] - start[DOWN]),
+            maintenance_s: seconds(end[MAINTENANCE] - start[MAINTENANCE]),
         });
         Uptime {
-            span_s: self.period.end.since(self.period.start).as_secs(),
+            span_s: end.since(start).as_secs(),
             percent: hundredths.map(|hundredths| hundredths as f64 / 100.0),
             bars: bars.collect(),
         }
