@@ -364,9 +364,10 @@ pub fn set_timer(
 /// effect on them.
 pub fn expedite_timers(sql: &mut dyn HubLock, pattern: &Pattern) -> Result<(), Error> {
     let channels = covered_by(sql, pattern)?;
+    // `+ 0` keeps SQLite from reading all timers through the index of due times.
     let update = "UPDATE job SET due_ms = now_ms()
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
-            AND due_ms > now_ms() AND NOT is_leased";
+            AND due_ms + 0 > now_ms() AND NOT is_leased";
     sql.execute(update, &[&TIMER_QUEUE, &channels]).map(drop)
 }
 
