@@ -14,6 +14,7 @@ simulate!(
     schedule_follows_the_wall_clock,
     schedule_is_published_once_whichever_commit_fails,
     large_schedules_due_simultaneously_are_paced,
+    list_of_one_channel_reads_only_its_schedules,
 );
 
 fn overdue_schedules_are_published_in_order_after_crash(world: &World) {
@@ -220,4 +221,22 @@ fn large_schedules_due_simultaneously_are_paced(world: &World) {
         times.windows(2).all(|pair| pair[1] - pair[0] >= 100),
         "{times:?}"
     );
+}
+
+fn list_of_one_channel_reads_only_its_schedules(world: &World) {
+    let hub = world.hub().start();
+    let mut bob = hub.named(Encoding::Json, "bob");
+    for number in 0..200 {
+        let (room, hours) = (number % 100, 200 - number);
+        bob.call(&format!("schedule room{room} {hours}h {number}"))
+            .ok();
+    }
+
+    let rows = world.rows_read(|| {
+        let reply = bob.call("schedules room7");
+        let schedules = reply.json()["schedules"].as_array().unwrap();
+        let texts = Vec::from_iter(schedules.iter().map(|schedule| &schedule["data"]));
+        assert_eq!(texts, ["107", "7"]);
+    });
+    assert!((4..50).contains(&rows), "read {rows} rows");
 }
