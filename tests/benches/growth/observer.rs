@@ -41,6 +41,11 @@ impl Observer {
 
     /// Returns `true` if the server has nothing to add to the search index.
     pub(crate) fn is_indexed(&mut self) -> Result<bool> {
+        Ok(self.missing_for_index()? > 0)
+    }
+
+    /// Returns how many more messages it takes until the server indexes its backlog.
+    pub(crate) fn missing_for_index(&mut self) -> Result<usize> {
         let select = "SELECT count(*) FROM (
             SELECT 1 FROM message
             WHERE server = 0 AND hlc > (SELECT durable_hlc FROM search_progress)
@@ -50,7 +55,7 @@ impl Observer {
             WHERE hlc <= CASE WHEN server = 0 THEN durable_hlc ELSE write_behind_hlc END
             LIMIT $1) AS backlog";
         let backlog: usize = self.reader.query_one(select, &[&INDEX_BATCH])?;
-        Ok(backlog < INDEX_BATCH)
+        Ok(INDEX_BATCH - backlog)
     }
 
     /// Returns `true` if a durable channel has messages that are past its retention.

@@ -186,7 +186,7 @@ impl Rig {
         let mut lines = String::new();
         for n in 0..count {
             let (channel, text) = message(self, n);
-            if (n + 1) % (10 * PIPELINE) == 0 || n + 1 == count {
+            if (n + 1).is_multiple_of(10 * PIPELINE) || n + 1 == count {
                 connection.send(std::mem::take(&mut lines).as_bytes())?;
                 connection
                     .call(serde_json::json!({"op": "publish", "channel": channel, "data": text}))?;
@@ -218,9 +218,7 @@ impl Rig {
     /// Runs a line of Bash, in which `hubbub` is the client beside the hub's binary. Its CPU time
     /// counts toward the job.
     pub(crate) fn shell(&mut self, line: &str) -> Result<()> {
-        let script = format!(
-            r#"set -o pipefail; hubbub() {{ "$0" "$@"; }}; time {{ {line}; }} </dev/null >/dev/null"#
-        );
+        let script = format!(r#"hubbub() {{ "$0" "$@"; }}; time {{ {line}; }} >/dev/null"#);
         let mut bash = isolated_command("bash");
         bash.args(["-c", &script])
             .arg(std::path::absolute(binaries::hubbubd())?.with_file_name("hubbub"))
@@ -266,7 +264,9 @@ impl Rig {
         let started = Instant::now();
         let mut costs = Vec::new();
         // An odd number of samples has a middle one.
-        while costs.len() % 2 == 0 || (costs.len() < SAMPLES && started.elapsed() < SAMPLING_TIME) {
+        while costs.len().is_multiple_of(2)
+            || (costs.len() < SAMPLES && started.elapsed() < SAMPLING_TIME)
+        {
             costs.push(self.cost(&mut job)?);
         }
         Ok(quantile(&mut costs, 0.5))

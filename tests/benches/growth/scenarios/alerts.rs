@@ -117,12 +117,13 @@ pub(super) fn policies() -> Scenario {
             Ok(())
         },
         jobs: vec![
-            Job::new("Change one", FLAT).native("policy set team7 repeat={i}0m"),
+            // This job and that for one channel check the coverage of all, which are at most 100.
+            Job::new("Change one", LINEAR).native("policy set team7 repeat={i}0m"),
             Job::new("Who is on call", LINEAR)
                 .native("oncall")
                 .cli("hubbub oncall")
                 .web("/?oncall"),
-            Job::new("Whom one channel pages", FLAT).native("oncall ops"),
+            Job::new("Whom one channel pages", LINEAR).native("oncall ops"),
             Job::new("List the shifts", LINEAR).native("rotations"),
             Job::new("Open and resolve an alert", FLAT).native(OPEN_AND_RESOLVE),
         ],

@@ -64,7 +64,7 @@ pub(super) fn schedules() -> Scenario {
 pub(super) fn queue() -> Scenario {
     Scenario {
         name: "jobs in a work queue",
-        usual: 2_000,
+        usual: 1_000,
         set_up: |rig| {
             rig.connect()
                 .call("subscribe jobs group=workers ack=on")
@@ -72,7 +72,7 @@ pub(super) fn queue() -> Scenario {
             rig.publish_each(rig.size, |rig, _| ("jobs".to_owned(), rig.prose()))
         },
         jobs: vec![
-            Job::new("Publish them", LINEAR).set_up("native"),
+            Job::new("Publish another", FLAT).native("publish jobs resize {i}.png"),
             Job::new("Take and acknowledge 20", FLAT).cpu("native", |rig| rig.median(work)),
             Job::new("Count the backlog", LINEAR)
                 .native("groups")

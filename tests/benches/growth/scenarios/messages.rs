@@ -83,7 +83,7 @@ fn set_up(rig: &mut Rig) -> Result<()> {
     }
     let stride = rig.size / RARE_MESSAGES;
     rig.publish_each(rig.size, |rig, n| {
-        let channel = if n % stride == 0 {
+        let channel = if n.is_multiple_of(stride) {
             format!("rare.{}", n / stride % 10)
         } else if rig.rng.u8(..4) == 0 {
             format!("team.{}", rig.rng.usize(..500))
@@ -96,6 +96,12 @@ fn set_up(rig: &mut Rig) -> Result<()> {
             rig.prose()
         );
         (channel, text)
+    })?;
+    // A search reads all messages that are not indexed yet, so leave few of them at any size.
+    rig.until_settled(|rig| rig.restart().map(drop))?;
+    let missing = rig.observer.missing_for_index()?;
+    rig.publish_each(missing, |rig, _| {
+        ("logs.19".to_owned(), format!("connection {}", rig.prose()))
     })?;
     // The jobs should read the database, not the cache.
     rig.restart().map(drop)

@@ -9,9 +9,7 @@ use std::ops::RangeInclusive;
 
 /// Adds the monitor of the pattern `meters.*`.
 pub(super) fn watch_meters(rig: &mut Rig) {
-    rig.call(
-        r#"monitor add meters.* expect="leak == false" warn="battery > 15" every=1h public=Meters"#,
-    );
+    rig.call(r#"monitor add meters.* expect="leak == false" warn="battery > 15" every=1h"#);
 }
 
 /// Publishes `count` readings, from `devices` meters in turn.
@@ -28,11 +26,12 @@ pub(super) fn report(
     })
 }
 
-/// Publishes good readings, and waits until the hub has saved the states of their devices.
+/// Publishes good readings, and waits until the hub has saved them and the states of their devices.
 fn report_and_save(rig: &mut Rig, count: usize, devices: usize) -> Result<()> {
     report(rig, count, devices, 20..=100)?;
-    // A list saves the latest readings, which would otherwise happen within two seconds.
+    // A list saves the states, and a search the messages. Otherwise, they would wait for a timer.
     rig.call("monitors nothing");
+    rig.call("search channel=meters.* leak limit=1");
     Ok(())
 }
 
@@ -48,6 +47,7 @@ pub(super) fn devices() -> Scenario {
         usual: 1_000,
         set_up: |rig| {
             watch_meters(rig);
+            rig.call("monitor add meters.* public=Meters");
             report_and_save(rig, rig.size, rig.size)
         },
         jobs: vec![
