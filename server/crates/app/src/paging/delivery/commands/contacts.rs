@@ -207,8 +207,10 @@ fn describe(
     table: &DeliveryTable,
     ids: &[DestinationId],
 ) -> SqlResult<Vec<ContactInfo>> {
+    let contacts = destinations::load(sql, ids)?;
+    let job_counts = destinations::count_jobs_of_each(sql, &contacts)?;
     let mut rows = Vec::new();
-    for stored in destinations::load(sql, ids)? {
+    for stored in contacts {
         let Some(contact) = table.get(stored.id) else {
             continue;
         };
@@ -225,7 +227,7 @@ fn describe(
             after_s: stored.definition.after_s,
             conditions: contact.filter.conditions(),
             spec: spec(contact),
-            status: targets::status(sql, table, &stored)?,
+            status: targets::status(sql, table, &stored, &job_counts)?,
             created_at: stored.created_at,
             label: stored.definition.label,
         });

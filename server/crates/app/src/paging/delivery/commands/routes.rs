@@ -102,6 +102,7 @@ fn describe(
     table: &DeliveryTable,
     routes: Vec<StoredDestination>,
 ) -> SqlResult<Vec<RouteInfo>> {
+    let job_counts = destinations::count_jobs_of_each(sql, &routes)?;
     let mut rows = Vec::new();
     for stored in routes {
         let Some(route) = table.get(stored.id) else {
@@ -115,7 +116,7 @@ fn describe(
             added_by: lists::owner_name(&stored.definition.author),
             conditions: route.filter.conditions(),
             spec: spec(&route.filter),
-            status: targets::status(sql, table, &stored)?,
+            status: targets::status(sql, table, &stored, &job_counts)?,
             created_at: stored.created_at,
             source: stored.definition.source.unwrap_or_default(),
         });

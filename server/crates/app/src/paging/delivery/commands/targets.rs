@@ -22,6 +22,7 @@ use hubbub_shared::protocol::limits::{MAX_HUB_PAID_TESTS_PER_DAY, MAX_PAID_TESTS
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, Transaction};
+use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -94,12 +95,13 @@ pub(crate) fn status(
     sql: &mut dyn Sql,
     table: &DeliveryTable,
     stored: &StoredDestination,
+    job_counts: &HashMap<DestinationId, u64>,
 ) -> SqlResult<TargetStatus> {
     let definition = &stored.definition;
     let status = &stored.status;
     let destination = table.get(stored.id);
     let missing_provider = destination.and_then(|it| table.providers.check(&it.target).err());
-    let mut waiting = destinations::count_jobs(sql, stored.id)?;
+    let mut waiting = job_counts.get(&stored.id).copied().unwrap_or(0);
     if destination.is_some_and(|it| it.target.private_topic().is_some()) {
         waiting += alerts::db::count_waiting(sql, stored.id)?;
     }

@@ -560,6 +560,17 @@ pub fn count_jobs(sql: &mut dyn Sql, destination: DestinationId) -> Result<u64, 
     sql.query_one("SELECT count(*) FROM job WHERE queue = $1", &[&destination])
 }
 
+/// Returns [`count_jobs`] for each of `destinations`.
+pub fn count_jobs_of_each(
+    sql: &mut dyn Sql,
+    destinations: &[StoredDestination],
+) -> Result<HashMap<DestinationId, u64>, Error> {
+    let ids = Vec::from_iter(destinations.iter().map(|stored| stored.id));
+    let select = "SELECT id, (SELECT count(*) FROM job WHERE job.queue = queue.id)
+        FROM queue WHERE id = ANY($1)";
+    Ok(HashMap::from_iter(sql.query(select, &[&ids])?))
+}
+
 /// Returns the ids of a destination's `limit` oldest deliveries.
 pub fn oldest_jobs(
     sql: &mut dyn Sql,
