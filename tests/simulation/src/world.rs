@@ -188,7 +188,7 @@ impl World {
         executor::run_until(SECOND, || self.injector.lock().commits > commits);
     }
 
-    /// Returns the number of rows that the servers read from the database during `work`.
+    /// Returns the number of rows that the servers read from the database during `work`, outside snapshots.
     pub fn rows_read(&self, work: impl FnOnce()) -> usize {
         let before = self.injector.lock().rows_read;
         work();

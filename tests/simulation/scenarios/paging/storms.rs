@@ -27,6 +27,7 @@ simulate!(
     last_notification_about_a_flapping_alert_is_true,
     quota_has_room_for_higher_priorities_and_spares_other_messages,
     one_command_acknowledges_many_alerts_in_few_commits,
+    reply_has_every_alert_that_was_changed,
     change_of_many_alerts_stops_at_the_first_that_is_refused,
     change_of_the_configuration_replans_only_the_alerts_that_it_affects,
     resolved_alerts_stay_near_their_limit,
@@ -475,6 +476,16 @@ fn one_command_acknowledges_many_alerts_in_few_commits(world: &World) {
     assert!(world.commit_count() - commits < 10);
     assert_eq!(f.run("alerts > state=open")["total"], 5);
     assert_eq!(f.alert("ops", "p3-50")["events"][2]["note"], "looking");
+}
+
+fn reply_has_every_alert_that_was_changed(world: &World) {
+    let mut f = Fixture::start(world.hub().args(["--max-queue", "1MiB"]));
+    for index in 0..90 {
+        f.run(&format!("alert open ops key={index} {}", "x".repeat(4_000)));
+    }
+    let changed = change_many(&mut f.operator, "ack", 1, &Vec::from_iter(2..=90));
+    assert!((1..89).contains(&changed.len()), "{changed:?}");
+    assert_eq!(f.run("alerts > state=open")["total"], 89 - changed.len());
 }
 
 fn change_of_many_alerts_stops_at_the_first_that_is_refused(world: &World) {

@@ -41,7 +41,7 @@ use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::protocol::limits::MAX_ALERTS_PER_CHANGE;
 use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::{Timestamp, clock};
-use hubbub_store::{Sql, snapshot};
+use hubbub_store::{Sql, count_fitting, snapshot};
 use std::collections::HashMap;
 use std::iter;
 use std::sync::Arc;
@@ -349,9 +349,12 @@ fn denial(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<Optio
     ack_denial(sql, &call.server.access, call.login(), alert)
 }
 
-/// Returns the alerts of the argument `more_ids`, up to the first that does not exist, or that the
-/// caller may not put into `state`.
+/// Returns the alerts of the argument `more_ids`, up to the first that does not exist, that the caller
+/// may not put into `state`, or for which the reply has no room.
 async fn find_more(call: &Arc<OwnedCall>, state: AlertState) -> Result<Vec<Alert>> {
+    /// An allowance for an alert's reply, without its message and timeline.
+    const REPLY_BYTES: usize = 1 << 10;
+
     let Some(Value::Json(raw) | Value::Text(raw)) = call.command().value("more_ids") else {
         return Ok(Vec::new());
     };
@@ -360,12 +363,16 @@ async fn find_more(call: &Arc<OwnedCall>, state: AlertState) -> Result<Vec<Alert
     let mut ids = ids.unwrap_or_default();
     ids.truncate(MAX_ALERTS_PER_CHANGE - 1);
 
+    let max_bytes = lists::max_bytes(&call.caller)?;
     let find = call.query(move |sql, call| {
         let loaded = db::load(sql, &ids)?.into_iter();
         let mut by_id: HashMap<_, _> = loaded.map(|alert| (alert.id, alert)).collect();
         let mut alerts = Vec::new();
+        let mut bytes = 0;
         for alert in ids.iter().map_while(|id| by_id.remove(id)) {
-            if authorize_channel(call, &alert.channel, state).is_err()
+            bytes += REPLY_BYTES + transition::message_bytes(&alert);
+            if bytes > max_bytes
+                || authorize_channel(call, &alert.channel, state).is_err()
                 || denial(sql, call, &alert)?.is_some()
             {
                 break;
@@ -614,7 +621,13 @@ async fn reply(
                 };
                 replies.push(describe_change(sql, call, action, &alert, *published)?);
             }
-            lists::truncate(&mut replies, max_bytes);
+            // A client would change a missing alert again, so only timelines may be left out.
+            let sizes = (replies.iter()).map(|reply| serde_json::json!(reply).to_string().len());
+            let fitting = count_fitting(sizes, usize::MAX, max_bytes);
+            for AlertReply { alert, .. } in &mut replies[fitting..] {
+                alert.events.clear();
+                alert.deliveries.clear();
+            }
             Ok(replies)
         })
     });
