@@ -31,7 +31,7 @@ use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS, Op, Semantics, Value};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_store::{Error, HubLock, Reader, Transaction};
+use hubbub_store::{Error, HubLock, Pending, Reader, Transaction};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -406,15 +406,28 @@ impl OwnedCall {
         self: &Arc<Self>,
         work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
     ) -> Result<T> {
+        if self.is_scan() {
+            return self.until_closed(self.scan(work)).await?;
+        }
         let call = self.clone();
         let store = &self.server.store;
-        let work = move |sql: &mut dyn Reader| work(sql, &call);
-        if self.is_scan() {
-            let scan = store.scan(self.tenant().id, work);
-            return self.wait(self.until_closed(scan)).await??;
-        }
+        self.read(store.query(self.tenant().id, move |sql| work(sql, &call)))
+            .await
+    }
 
-        let read = store.query(self.tenant().id, work);
+    /// Like [`OwnedCall::query`], for a command that changes something and reads any number of rows.
+    pub(crate) async fn scan<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
+    ) -> Result<T> {
+        let call = self.clone();
+        let store = &self.server.store;
+        self.read(store.scan(self.tenant().id, move |sql| work(sql, &call)))
+            .await
+    }
+
+    /// Awaits a read. Before a commit, it then authorizes the caller again.
+    async fn read<T>(&self, read: Pending<T>) -> Result<T> {
         if self.has_committed.load(Ordering::Relaxed) {
             return read.await;
         }

@@ -56,7 +56,8 @@ impl Store {
     }
 
     /// Like [`Store::query`], for a user's search, list or export, however long it takes. It delays
-    /// only the later scans of `tenant`, unless other tenants occupy all threads.
+    /// only the later scans of `tenant`, unless other tenants occupy all threads, or all scans pause
+    /// for the sake of SQLite's log.
     ///
     /// Once the future is dropped, the next statement of `work` fails with a refusal.
     pub fn scan<T: Send + 'static>(

@@ -450,7 +450,7 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         reply.feedback.warn(devices.warning);
         // The reply keeps the verdicts of its preview, and gets the devices that were just judged.
         let monitor = reply.monitor;
-        let describe = call.query(move |sql, call| {
+        let describe = call.scan(move |sql, call| {
             let mut info = monitor.clone();
             let patterns = call.server.effects.monitors.current_patterns(sql)?;
             Describer::new(sql, call, &patterns)?.summarize_devices(sql, &definition, &mut info)?;

@@ -151,7 +151,7 @@ pub(super) async fn device_names(
 ) -> Result<BTreeSet<String>> {
     let pattern = Pattern::parse(pattern)?;
     let known = pattern.clone();
-    let known = call.query(move |sql, _| {
+    let known = call.scan(move |sql, _| {
         let channels = db::matching(sql, &known)?;
         db::definitions(sql, &channels)
     });
@@ -164,7 +164,7 @@ pub(super) async fn device_names(
         let channels = &call.server.broker.channels;
         let cached = channels.list_from(Bound::Included(&prefix), MAX_MONITORS_PER_TENANT);
         names.extend(cached.iter().map(|channel| channel.name.to_string()));
-        let stored = call.query(move |sql, _| channels::with_messages(sql, &prefix, ""));
+        let stored = call.scan(move |sql, _| channels::with_messages(sql, &prefix, ""));
         names.extend(stored.await?.into_iter().map(|channel| channel.name));
     }
     names.retain(|name| call.server.access.private.matches(&pattern, name));
