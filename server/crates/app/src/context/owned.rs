@@ -407,7 +407,14 @@ impl OwnedCall {
         work: impl FnOnce(&mut dyn Reader, &OwnedCall) -> SqlResult<T> + Send + 'static,
     ) -> Result<T> {
         if self.is_scan() {
-            return self.until_closed(self.scan(work)).await?;
+            let scan = self.scan(|sql, call| {
+                // A client whose output has failed is closed only after its last command.
+                if !call.client.outbox.is_open() {
+                    return Err(closed().into());
+                }
+                work(sql, call)
+            });
+            return self.until_closed(scan).await?;
         }
         let call = self.clone();
         let store = &self.server.store;
