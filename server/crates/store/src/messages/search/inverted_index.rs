@@ -19,6 +19,8 @@ const PERIOD_SHIFTS: [u32; 7] = [25, 29, 33, 37, 41, 45, 49];
 const MAX_PERIODS: u64 = 17;
 /// The number of entries that are read in HLC order before the GIN index is used.
 const PROBED_ENTRIES: usize = 2_000;
+/// If this many of them match, reading on in HLC order is cheaper than the GIN index.
+const DENSE_MATCHES: usize = PROBED_ENTRIES / 8;
 /// A window with more matches than this is too wide.
 const MAX_WINDOW_MATCHES: usize = 2_000;
 /// The factor by which a window grows. It shrinks by twice as much.
@@ -148,7 +150,8 @@ impl Scan {
         groups.collect::<Vec<_>>().join(and)
     }
 
-    /// Filters the newest entries in `range`. The time that they span sizes the first window.
+    /// Filters the newest entries in `range`. If few match, the time that they span sizes the first
+    /// window.
     fn probe(
         &mut self,
         sql: &mut dyn Sql,
@@ -164,12 +167,13 @@ impl Scan {
         )?;
         let probed = rows.iter().map(|(hlc, _)| *hlc).collect();
         let mut candidates = Candidates::new(probed, PROBED_ENTRIES);
-        if let (Some(newest), Some(oldest)) = (candidates.hlcs.first(), candidates.resume_before) {
-            self.window = Some((Hlc::new(*newest as u64) - oldest) * WINDOW_GROWTH.pow(2));
-        }
-
         let matches = rows.iter().filter(|(_, is_match)| *is_match);
         candidates.hlcs = matches.map(|(hlc, _)| *hlc).collect();
+        if let (Some((newest, _)), Some(oldest)) = (rows.first(), candidates.resume_before)
+            && candidates.hlcs.len() < DENSE_MATCHES
+        {
+            self.window = Some((Hlc::new(*newest as u64) - oldest) * WINDOW_GROWTH.pow(2));
+        }
         Ok(candidates)
     }
 
