@@ -2,12 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import {
-  describeRetention,
-  mentionedChannels,
-  partitionChannels,
-  treeLevel,
-} from "../../server/web/core/channels.js";
+import { describeRetention, partitionChannels, treeLevel } from "../../server/web/core/channels.js";
 import { containsSecret } from "../../server/web/core/command-parser.js";
 import { createConversation } from "../../server/web/core/conversations.js";
 import { findDestinations } from "../../server/web/core/destinations.js";
@@ -42,13 +37,6 @@ const find = (input) =>
     if (type === "create") return isPrivate ? "create private" : "create public";
     return key ?? type;
   });
-
-test("mention of a channel that a sample may lack is a link", () => {
-  const mentioned = (omitted) =>
-    mentionedChannels({ ...state, channels: { omitted } }, "#backups #1 #meters.unit7").known;
-  assert.deepEqual(mentioned(0), ["backups"]);
-  assert.deepEqual(mentioned(5), ["backups", "meters.unit7"]);
-});
 
 test("connection name cannot pass for a display name", () => {
   assert.deepEqual(

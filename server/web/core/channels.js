@@ -42,17 +42,15 @@ export function partitionChannels({ availableChannels, conversations, people }) 
 
 /**
  * Sorts the names that a message has after a `#` into those of known channels, and others such as
- * `#1` and `#fff`. If the list is a sample, a name with a dot may be among those that it lacks.
- * @param {ChannelState & Pick<ReadonlyState, "channels">} state
+ * `#1` and `#fff`.
+ * @param {ChannelState} state
  * @param {unknown} data
  */
-export function mentionedChannels({ availableChannels, channels, conversations }, data) {
+export function mentionedChannels({ availableChannels, conversations }, data) {
   const names = typeof data === "string" && data.includes("#") ? hashNames(data) : [];
   /** @param {string} name */
   const exists = (name) =>
-    hasJoined(conversations, name) ||
-    (channels.omitted > 0 && name.includes(".")) ||
-    availableChannels?.some((row) => row.name === name);
+    hasJoined(conversations, name) || availableChannels?.some((row) => row.name === name);
   const known = names.filter(exists);
   return { known, hasUnknown: known.length < names.length };
 }

@@ -71,6 +71,8 @@ export async function loadChannels(state, request) {
 export class ChannelController {
   #store;
   #connection;
+  /** @type {Promise<void> | undefined} */
+  #loadingRest;
   #navigation;
   /** @type {number | undefined} */
   #retainedTimer;
@@ -137,7 +139,7 @@ export class ChannelController {
       () => {
         this.#mentionTimer = undefined;
         this.#mentionRefreshAt = Date.now();
-        this.#reload();
+        this.refresh();
       },
       Math.max(0, delay),
     );
@@ -156,12 +158,15 @@ export class ChannelController {
     return this.#reload();
   }
 
-  /** Loads the channels that the sample has left out, unless that has been done. */
+  /** Loads the channels that the sample has left out, if there are any. */
   async loadRest() {
     const { channels } = this.#store.state;
-    const isPartial = channels.omitted > 0 && !channels.wantsAll;
     channels.wantsAll = true;
-    if (isPartial) await this.#reload();
+    if (!channels.omitted) return;
+    this.#loadingRest ??= this.#reload().finally(() => {
+      this.#loadingRest = undefined;
+    });
+    await this.#loadingRest;
   }
 
   /** On failure, the previous list stays. */

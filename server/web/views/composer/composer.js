@@ -200,7 +200,7 @@ export class Composer {
   /** @param {{ isExplicit: boolean }} options `isExplicit` means that the user pressed Tab. */
   #showSuggestions({ isExplicit }) {
     const text = this.#textBeforeCursor;
-    if (isExplicit || /^\/\w+ /.test(text)) this.#actions.channels.loadRest();
+    if (/^\/\w+ /.test(text)) this.#actions.channels.loadRest();
     const suggestions = suggest(this.#state, text, isExplicit);
     // A lone slash lists all commands.
     this.#suggestions.show(text === "/" ? suggestions : suggestions.slice(0, MAX_SUGGESTIONS));
@@ -257,6 +257,18 @@ export class Composer {
 
   #handleTab() {
     if (!lastWord(this.#textBeforeCursor)) return false;
+    if (!this.#state.channels.omitted) return this.#completeWord();
+
+    // A single match in a sample of the channels may not be the only one.
+    const text = this.#textBeforeCursor;
+    this.#actions.channels.loadRest().then(() => {
+      if (text === this.#textBeforeCursor) this.#completeWord();
+    });
+    return true;
+  }
+
+  /** Completes the word before the cursor, or lists its completions. Returns whether it has any. */
+  #completeWord() {
     const [first, second] = this.#showSuggestions({ isExplicit: true });
     if (first && !second) this.#complete(first);
     return first !== undefined;
