@@ -55,7 +55,9 @@ export function describeState(monitor) {
 
   const troubled = devices.filter(isFault);
   if (troubled.length) {
-    return troubled.map((device) => `${device.channel}: ${describeState(device)}`).join("; ");
+    const faults = troubled.map((device) => `${device.channel}: ${describeState(device)}`);
+    // The hub lists only some of many faults, and then says how many there are.
+    return (problem && state === "down" ? [problem, ...faults] : faults).join("; ");
   }
   if (problem && monitor.kind === "ping") return `${problem}. ${describeLastSuccess(monitor)}`;
   return problem ?? (isFault(monitor) ? describeLastSuccess(monitor) : describeSchedule(monitor));

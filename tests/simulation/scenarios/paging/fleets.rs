@@ -28,7 +28,8 @@ fn list_reads_only_the_devices_that_it_shows_or_that_have_changed(world: &World)
     let mut f = Fixture::start(world.hub());
     f.run(r#"monitor add meters.* expect="< 5" every=1h"#);
     report(world, &f, 0..300, "1");
-    f.run("monitors");
+    let holds = |list: &Value| list["monitors"][0]["conditions"][0]["holds"].clone();
+    assert_eq!(holds(&f.run("monitors")), true);
 
     report(world, &f, 0..300, "1");
     report(world, &f, 299..301, "9");
@@ -38,7 +39,12 @@ fn list_reads_only_the_devices_that_it_shows_or_that_have_changed(world: &World)
     let row = &list["monitors"][0];
     assert_eq!(row["state"], "down");
     assert_eq!(row["device_count"], 301);
+    assert_eq!(holds(&list), false);
     assert_eq!(row["devices"][1]["channel"], "meters.unit300");
+
+    report(world, &f, 0..100, "9");
+    let list = f.run("monitors");
+    assert_eq!(list["monitors"][0]["problem"], "102 devices are down");
 }
 
 fn change_of_a_pattern_does_not_read_the_others(world: &World) {

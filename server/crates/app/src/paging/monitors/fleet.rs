@@ -19,7 +19,7 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::duration::DAY;
 use hubbub_shared::names::Pattern;
 use hubbub_shared::protocol::delivery::MonitorState;
-use hubbub_shared::protocol::limits::{MAX_MONITORS, MAX_UPTIME_SPAN};
+use hubbub_shared::protocol::limits::MAX_UPTIME_SPAN;
 use hubbub_shared::protocol::uptime::{PublicState, Uptime};
 use hubbub_store::{Error, Reader, Sql, feed};
 use parking_lot::Mutex;
@@ -102,7 +102,7 @@ impl<'a> Fleets<'a> {
 
         cache.bytes.fetch_sub(old_bytes, Ordering::Relaxed);
         let total = cache.bytes.fetch_add(fleet.bytes, Ordering::Relaxed) + fleet.bytes;
-        if total > MAX_CACHE_BYTES || fleet.omitted > 0 {
+        if total > MAX_CACHE_BYTES {
             cache.bytes.fetch_sub(fleet.bytes, Ordering::Relaxed);
             *slot = None;
         }
@@ -120,8 +120,6 @@ struct Updater<'a> {
     version: i64,
     /// The channels that have changed since some earlier versions.
     changed: HashMap<i64, Vec<String>>,
-    /// How many more devices may be loaded for new fleets. It bounds the cost of a request.
-    budget: usize,
 }
 
 impl<'a> Updater<'a> {
@@ -162,7 +160,6 @@ impl<'a> Updater<'a> {
             outages: liveness::outages(sql)?,
             version: db::version(sql)?,
             changed: HashMap::new(),
-            budget: MAX_MONITORS,
         })
     }
 
@@ -181,11 +178,6 @@ impl<'a> Updater<'a> {
             None => db::matching(sql, pattern)?,
         };
         channels.retain(|channel| self.patterns.covers(&definition, channel));
-        let mut omitted = 0;
-        if slot.is_none() {
-            omitted = channels.drain(self.budget.min(channels.len())..).count();
-            self.budget -= channels.len();
-        }
         let rows = db::load(sql, &channels)?;
         let mut changes = history::load(sql, &channels)?;
 
@@ -203,7 +195,6 @@ impl<'a> Updater<'a> {
             fleet.insert(channel, self.assess(&definition, row, changes));
         }
         fleet.timeline.apply(deltas);
-        fleet.omitted = omitted;
         // Another request may have seen a later version. Its changes are then loaded once more.
         fleet.version = self.version;
         Ok(fleet)
@@ -295,8 +286,6 @@ pub(super) struct Fleet {
     /// The [`db::version`] that is included.
     version: i64,
     devices: HashMap<Arc<str>, Device>,
-    /// The number of further devices, for which the request had no budget.
-    omitted: usize,
     ranks: BTreeSet<(Rank, Arc<str>)>,
     verdicts: BTreeMap<Verdict, BTreeSet<Arc<str>>>,
     expiries: BTreeSet<(Timestamp, Arc<str>)>,
@@ -306,7 +295,12 @@ pub(super) struct Fleet {
 
 impl Fleet {
     pub(super) fn device_count(&self) -> usize {
-        self.devices.len() + self.omitted
+        self.devices.len()
+    }
+
+    pub(super) fn down_count(&self) -> usize {
+        let is_down = |((state, _), _): &&(Rank, _)| *state == MonitorState::Down;
+        self.ranks.iter().take_while(is_down).count()
     }
 
     /// Returns the average uptime of the devices.

@@ -26,6 +26,7 @@ use hubbub_shared::protocol::reply::Reply;
 use hubbub_shared::protocol::spec::MonitorSpec;
 use hubbub_shared::{Timestamp, clock, duration};
 use hubbub_store::{Reader, Sql};
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,6 +108,13 @@ fn parse_span(command: &Command<'_>) -> Result<Duration> {
         .ok_or_else(|| ProtocolError::bad_argument("span must be a duration from 1m to 90d"))
 }
 
+/// Says how many of a pattern's devices are down, if they are more than a list shows.
+fn report_down_count(pattern: &mut MonitorInfo, count: usize) {
+    if count > MAX_LISTED_DEVICES {
+        pattern.problem = Some(format!("{count} devices are down"));
+    }
+}
+
 /// Describes monitors for one caller.
 pub(super) struct Describer<'a> {
     call: &'a OwnedCall,
@@ -152,29 +160,47 @@ impl<'a> Describer<'a> {
         let server = &self.call.server;
         let mut fleets = Fleets::new(&server.effects.monitors, &server.access, self.now);
         let mut infos = Vec::new();
+        // For each pattern: its index, its definition, its sample, and how many devices are down.
+        let mut samples = Vec::new();
         for mut monitor in self.load(sql, channels)? {
             let mut info = self.describe_row(&mut monitor);
-            let definition = &monitor.definition;
+            let definition = monitor.definition;
             let is_detailed = named.contains(&definition.channel);
             if definition.source.is_pattern() {
                 // Whoever may read a pattern may read all its devices.
-                let sample = fleets.read(sql, &definition.channel, |fleet| {
+                let (sample, down) = fleets.read(sql, &definition.channel, |fleet| {
                     info.device_count = Some(fleet.device_count() as u64);
                     info.uptime = self.period.as_ref().map(|period| fleet.uptime(period));
                     let is_silenced =
                         |channel: &str| self.table.silence(channel, self.now).is_some();
-                    if is_detailed {
+                    let sample = if is_detailed {
                         fleet.sample(lists::READ_ROWS, MonitorState::Up, is_silenced)
                     } else {
                         fleet.sample(MAX_LISTED_DEVICES, MonitorState::Running, is_silenced)
-                    }
+                    };
+                    (BTreeSet::from_iter(sample), fleet.down_count())
                 })?;
-                self.summarize(definition, self.load(sql, &sample)?, &mut info, is_detailed);
-                self.add_uptimes(sql, &mut info.devices)?;
+                samples.push((infos.len(), definition, sample, down));
             } else if is_detailed && !definition.is_probe() {
                 info.runs = monitor.state.runs.iter().rev().map(describe_run).collect();
             }
             infos.push(info);
+        }
+
+        let sampled = Vec::from_iter(samples.iter().flat_map(|(_, _, sample, _)| sample).cloned());
+        let loaded = self.load(sql, &sampled)?;
+        let by_channel: HashMap<_, _> = (loaded.iter())
+            .map(|device| (&device.definition.channel, device))
+            .collect();
+        for (index, pattern, sample, down) in samples {
+            let info = &mut infos[index];
+            let devices = sample
+                .iter()
+                .filter_map(|channel| by_channel.get(channel).copied());
+            let is_detailed = named.contains(&pattern.channel);
+            self.summarize(&pattern, devices.cloned().collect(), info, is_detailed);
+            report_down_count(info, down);
+            self.add_uptimes(sql, &mut info.devices)?;
         }
         self.add_uptimes(sql, &mut infos)?;
         Ok(infos)
@@ -248,9 +274,13 @@ impl<'a> Describer<'a> {
         });
 
         let verdicts = devices.iter().flat_map(|device| &device.conditions);
-        for fault in verdicts.filter(|condition| condition.holds == Some(false)) {
-            if let Some(own) = info.conditions.iter_mut().find(|own| own.key == fault.key) {
-                own.holds = own.holds.and(Some(false));
+        for verdict in verdicts.filter(|verdict| verdict.holds.is_some()) {
+            let own = info
+                .conditions
+                .iter_mut()
+                .find(|own| own.key == verdict.key);
+            if let Some(own) = own.filter(|own| own.holds != Some(false)) {
+                own.holds = verdict.holds;
             }
         }
 
@@ -272,10 +302,13 @@ impl<'a> Describer<'a> {
                 info.state = MonitorState::NoData;
             }
         }
+        let is_down = |device: &&MonitorInfo| device.state == MonitorState::Down;
+        let down = devices.iter().filter(is_down).count();
         if !is_detailed {
             devices.retain(|device| device.state != MonitorState::Up);
             devices.truncate(MAX_LISTED_DEVICES);
         }
+        report_down_count(info, down);
     }
 
     fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {

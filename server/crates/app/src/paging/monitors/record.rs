@@ -229,11 +229,12 @@ impl Change {
         self.monitor.take_report(readings, now, to_database_time)
     }
 
-    /// Returns `true` if nothing has changed but what [`db::update_times`] stores.
+    /// Returns `true` if nothing has changed but what [`db::update_times`] stores, and no deadline has
+    /// come closer, as it does after the clock was set back.
     fn is_steady(&self) -> bool {
         let state = &self.monitor.state;
         let expected = self.stored.as_ref().map(|stored| State {
-            success_at: state.success_at,
+            success_at: state.success_at.max(stored.state.success_at),
             judged_hlc: state.judged_hlc,
             ..stored.state.clone()
         });

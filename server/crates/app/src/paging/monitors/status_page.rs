@@ -5,7 +5,6 @@ use super::uptime::{self, UptimePeriod};
 use super::{db, status};
 use crate::context::{Result, Server, SqlResult};
 use crate::paging::health::liveness;
-use hubbub_broker::quota::Tenant;
 use hubbub_net::rt;
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::{Code, ProtocolError};
@@ -19,6 +18,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// The age at which the page says that it is out of date.
 const MAX_AGE: Duration = Duration::from_secs(20);
+/// The page reads as a tenant of its own, so that it does not wait for the operator's searches.
+const TENANT: u64 = u64::MAX;
 
 /// Refreshes the page while any monitor is public. Never returns.
 pub(crate) async fn keep_current(server: Arc<Server>) {
@@ -37,8 +38,7 @@ pub(crate) async fn keep_current(server: Arc<Server>) {
         let reader = server.clone();
         // A server that cannot write has not recorded the latest checks.
         if server.delivery.is_available() {
-            let tenant = Tenant::default().id;
-            let read = (server.store).scan(tenant, move |sql| load(sql, &reader, &names));
+            let read = (server.store).scan(TENANT, move |sql| load(sql, &reader, &names));
             if let Ok(page) = read.await {
                 *current.lock() = Some((started, Arc::new(page)));
             }
