@@ -38,7 +38,7 @@ pub(crate) enum Limit {
     Growth(f64),
     /// A multiple of what the previous row costs on the same hub.
     TimesRowAbove(f64),
-    /// A number in the row's unit.
+    /// A number in the row's unit, at both sizes.
     AtMost(f64),
 }
 

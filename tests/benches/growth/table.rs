@@ -55,7 +55,7 @@ impl Table {
                     Limit::TimesRowAbove(factor) => {
                         ratio(tenfold, costs[index - 1].tenfold, row.unit) <= factor
                     }
-                    Limit::AtMost(cost) => tenfold <= cost,
+                    Limit::AtMost(cost) => usual <= cost && tenfold <= cost,
                 };
 
                 let [usual, tenfold] = [usual, tenfold].map(format_cost);

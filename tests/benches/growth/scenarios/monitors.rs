@@ -1,6 +1,6 @@
 //! Monitors of devices and of jobs.
 
-use crate::job::{FLAT, Job, LINEAR, Limit, Scenario};
+use crate::job::{FLAT, Job, LINEAR, Limit, Scenario, Unit};
 use crate::rig::Rig;
 use anyhow::Result;
 use hubbub_benches::report::quantile;
@@ -59,7 +59,14 @@ pub(super) fn devices() -> Scenario {
             .native("monitors")
             .http("GET /v1/monitors")
             .cli("hubbub monitor list"),
-            Job::new("The web client's first load", Limit::Growth(2.0)).web("/"),
+            // The hub lists the channels in order to take a sample of them.
+            Job::new("The web client's first load", LINEAR)
+                .cpu("web", |rig| Ok(rig.visit("/")?.cpu_ms)),
+            Job::new("The web client's first load", Limit::Growth(2.0)).row(
+                "web",
+                Unit::Received,
+                |rig| Ok(rig.visit("/")?.kilobytes),
+            ),
             Job::new("List the devices", LINEAR).native("monitors meters.*"),
             Job::new("Show one", FLAT).native("monitors meters.unit7"),
             Job::new("The status page", FLAT).cpu("HTTP", status_page),
