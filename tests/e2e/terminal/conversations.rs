@@ -231,7 +231,9 @@ fn direct_messages_have_history_files_and_amendments() {
     // Each message is printed once, and once more by `/history`.
     for (text, count) in [("$dm", 0), ("look", 2), ("thanks", 2)] {
         let screen = plain.screen();
-        assert_eq!(screen.matches(text).count(), count, "{text}:\n{screen}");
+        // Where a line wraps depends on the length of the date.
+        let unwrapped = screen.replace('\n', "");
+        assert_eq!(unwrapped.matches(text).count(), count, "{text}:\n{screen}");
     }
 }
 
