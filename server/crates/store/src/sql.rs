@@ -72,6 +72,17 @@ pub trait Sql {
         Ok(results.pop().unwrap_or_default().affected)
     }
 
+    /// Like [`Sql::execute_many`], but need not wait for the results. Later statements see the effect,
+    /// and one of them or the commit may report the error.
+    fn send_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<(), Error> {
+        self.execute_many(sql, rows).map(drop)
+    }
+
+    /// Like [`Sql::send_many`], for one execution.
+    fn send(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<(), Error> {
+        self.send_many(sql, &[to_params(params)])
+    }
+
     /// Runs a query and returns `true` if it has any row.
     fn exists(&mut self, sql: &'static str, params: &[&dyn ToParam]) -> Result<bool, Error> {
         Ok(!self.query_rows(sql, params)?.is_empty())
@@ -97,6 +108,21 @@ pub trait SqlExt: Sql {
         params: &[&dyn ToParam],
     ) -> Result<Vec<T>, Error> {
         decode_rows(self.query_rows(sql, params)?)
+    }
+
+    /// Runs a query once for each of the `ids`, in one round trip, and returns the rows of each. The id
+    /// is `$1`, and `params` follow.
+    fn query_each<T: FromRow>(
+        &mut self,
+        sql: &'static str,
+        ids: &[i64],
+        params: &[&dyn ToParam],
+    ) -> Result<Vec<Vec<T>>, Error> {
+        let params = to_params(params);
+        let with_id = |id: &i64| [&[Param::Int(*id)], &params[..]].concat();
+        let results = self.execute_many(sql, &Vec::from_iter(ids.iter().map(with_id)))?;
+        let results = results.into_iter();
+        results.map(|result| decode_rows(result.rows)).collect()
     }
 
     /// Runs a statement and returns its first row, if any.

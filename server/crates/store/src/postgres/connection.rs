@@ -59,8 +59,8 @@ pub(super) struct PgConnection {
     client: Client,
     driver: PgDriver,
     statements: HashMap<&'static str, Statement>,
-    /// See [`PgConnection::execute_with_next`].
-    queued: String,
+    /// See [`PgConnection::queue`].
+    queued: Vec<(Statement, Values)>,
     /// `None` if the server does not reveal it.
     timeline: Option<Timeline>,
     fence: Arc<TimelineFence>,
@@ -214,7 +214,7 @@ impl PgConnection {
             client,
             driver,
             statements: HashMap::new(),
-            queued: String::new(),
+            queued: Vec::new(),
             timeline: None,
             fence: url.fence.clone(),
             is_closed: false,
@@ -291,7 +291,10 @@ impl PgConnection {
                 return work(client).await;
             }
             // Each request is sent when it is first polled, and `join` polls in order.
-            let (queued_result, result) = join(client.batch_execute(&queued), work(client)).await;
+            let requests = queued.iter().map(|(statement, values)| {
+                client.execute_raw(statement, values.iter().map(|value| &**value as &dyn ToSql))
+            });
+            let (queued_result, result) = join(send_all(requests), work(client)).await;
             queued_result.and(result)
         });
         let response = poll_fn(|context| -> Poll<Result<T, Error>> {
@@ -338,10 +341,28 @@ impl PgConnection {
         self.run(timeout, |client| client.batch_execute(sql))
     }
 
-    /// Queues a statement without parameters. It is sent ahead of the next request, in the same round
+    /// Queues a statement of a transaction. It is sent ahead of the next request, in the same round
     /// trip, and its failure is reported as that request's.
-    pub(super) fn execute_with_next(&mut self, sql: &str) {
-        self.queued.extend([sql, ";"]);
+    pub(super) fn queue(&mut self, sql: &'static str, values: Values) -> Result<(), Error> {
+        let statement = self.prepare(sql)?;
+        self.queued.push((statement, values));
+        Ok(())
+    }
+
+    /// Like [`PgConnection::queue`], with borrowed parameters.
+    pub(super) fn queue_params(
+        &mut self,
+        sql: &'static str,
+        params: &[Param<'_>],
+    ) -> Result<(), Error> {
+        let values = dialect::encode(params, self.prepare(sql)?.params())?;
+        self.queue(sql, values)
+    }
+
+    /// Ends a transaction without effect, and discards its queued statements.
+    pub(super) fn roll_back(&mut self) -> Result<(), Error> {
+        self.queued.clear();
+        self.execute_batch("ROLLBACK")
     }
 
     /// Pipelines several statements in one round trip and returns the rows of each, or the first

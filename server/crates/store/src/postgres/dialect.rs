@@ -1,5 +1,6 @@
 //! Converts between the values of [`crate::sql`] and PostgreSQL's types.
 
+use super::connection::Values;
 use crate::sql::ColumnNames;
 use crate::{Error, Param, Row, SqlValue};
 use bytes::BytesMut;
@@ -29,6 +30,39 @@ impl ToSql for Param<'_> {
     }
 
     to_sql_checked!();
+}
+
+/// A [`Param`] in the wire format of its column's type, or `None` for `NULL`. It borrows nothing.
+#[derive(Debug)]
+struct EncodedParam(Option<BytesMut>);
+
+impl ToSql for EncodedParam {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> ConversionResult<IsNull> {
+        let Some(bytes) = &self.0 else {
+            return Ok(IsNull::Yes);
+        };
+        out.extend_from_slice(bytes);
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    to_sql_checked!();
+}
+
+/// Copies the parameters of a statement, which expects these `types`.
+pub(super) fn encode(params: &[Param<'_>], types: &[Type]) -> Result<Values, Error> {
+    let mut values = Values::new();
+    for (param, ty) in params.iter().zip(types) {
+        let mut bytes = BytesMut::new();
+        let is_null = param.to_sql(ty, &mut bytes);
+        let is_null = is_null.map_err(|error| Error::other(error.to_string()))?;
+        let bytes = matches!(is_null, IsNull::No).then_some(bytes);
+        values.push(Box::new(EncodedParam(bytes)));
+    }
+    Ok(values)
 }
 
 /// Replaces U+0000 with U+FFFD. PostgreSQL rejects U+0000, and the error would also fail every

@@ -251,12 +251,11 @@ impl<'a> PostgresTransaction<'a> {
         inserts.chain(self.deferred.drain(..)).collect()
     }
 
-    /// Sends the buffered statements and returns the connection, on which later statements see
+    /// Queues the buffered statements and returns the connection, on which later statements see
     /// their effect.
-    fn flush(&mut self) -> Result<&mut dyn Sql, Error> {
-        let buffered = self.take_buffered();
-        if !buffered.is_empty() {
-            self.connection.pipeline(&buffered)?;
+    fn flush(&mut self) -> Result<&mut PgConnection, Error> {
+        for (sql, values) in self.take_buffered() {
+            self.connection.queue(sql, values)?;
         }
         Ok(self.connection)
     }
@@ -273,6 +272,12 @@ impl Sql for PostgresTransaction<'_> {
         rows: &[Vec<Param<'_>>],
     ) -> Result<Vec<Execution>, Error> {
         self.flush()?.execute_many(sql, rows)
+    }
+
+    fn send_many(&mut self, sql: &'static str, rows: &[Vec<Param<'_>>]) -> Result<(), Error> {
+        let connection = self.flush()?;
+        rows.iter()
+            .try_for_each(|params| connection.queue_params(sql, params))
     }
 }
 
@@ -477,20 +482,18 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn savepoint(&mut self) -> Result<(), Error> {
-        self.flush()?;
-        self.connection.execute_with_next("SAVEPOINT work");
+        self.flush()?.queue("SAVEPOINT work", Vec::new())?;
         self.locked_at_savepoint = Some(self.locked.clone());
         Ok(())
     }
 
     fn release_savepoint(&mut self) -> Result<(), Error> {
-        self.connection.execute_with_next("RELEASE work");
         self.locked_at_savepoint = None;
-        Ok(())
+        self.connection.queue("RELEASE work", Vec::new())
     }
 
     fn roll_back_to_savepoint(&mut self) -> Result<(), Error> {
-        self.connection.execute_with_next("ROLLBACK TO work");
+        self.connection.queue("ROLLBACK TO work", Vec::new())?;
         self.rows = BufferedRows::default();
         self.deferred.clear();
         self.connection.origins.clear();
@@ -529,7 +532,7 @@ impl Drop for PostgresTransaction<'_> {
         if !self.is_committed {
             // The cache may contain ids that this transaction inserted.
             self.connection.origins.clear();
-            let _ = self.connection.execute_batch("ROLLBACK");
+            let _ = self.connection.roll_back();
         }
     }
 }

@@ -171,8 +171,7 @@ pub fn enqueue(sql: &mut dyn Sql, queue: QueueId, jobs: &[NewJob<'_>]) -> Result
         params.push(Param::Int(job.priority.into()));
         params
     });
-    sql.execute_many(insert, &rows.collect::<Vec<_>>())
-        .map(drop)
+    sql.send_many(insert, &rows.collect::<Vec<_>>())
 }
 
 /// Leases jobs that are due, and returns them in the order of their due times, earliest first.
