@@ -1,7 +1,7 @@
 //! `monitor add`, which creates a monitor or changes the options that it names.
 
 use super::commands::{
-    announce, check_owner, locked_channels, monitored_channel, reply, take_ownership,
+    add_devices, announce, check_owner, locked_channels, monitored_channel, reply, take_ownership,
 };
 use super::db::{self, MonitorRow};
 use super::definition::{MonitorDefinition, MonitorSchedule, Recurrence};
@@ -300,6 +300,7 @@ pub(super) async fn validate(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         Err(_) if unchanged && call.is_admin() => request.definition.ping_key.clear(),
         result => result?,
     }
+    let definition = request.definition.clone();
     let read = call.query(move |sql, call| {
         let now = hubbub_store::now(sql)?;
         let row = request.to_row(db::find(sql, &request.definition.channel)?, now);
@@ -318,7 +319,9 @@ pub(super) async fn validate(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
             )?
         })
     });
-    read.await
+    let mut reply = read.await?;
+    add_devices(call, definition, &mut reply).await?;
+    Ok(reply)
 }
 
 /// Shows the verdict of the requested monitor on the latest reading, or on one check.
@@ -367,13 +370,15 @@ pub(super) async fn dry_run(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         let mut reply = reply(sql, call, &patterns, monitor, summary, preview.as_ref())?;
         reply.created = request.existing.is_none();
         reply.feedback.warn(effects);
+        let pattern = &request.definition;
+        let describer = Describer::new(sql, call, &patterns)?;
         if let Some(devices) = &devices {
-            let pattern = &request.definition;
             let judged = judge_devices(&patterns, pattern, &devices.previews, now);
             reply.monitor.device_count = Some(judged.len() as u64);
-            let describer = Describer::new(sql, call, &patterns)?;
             describer.summarize(pattern, judged, &mut reply.monitor, false);
             reply.feedback.warn(devices.warning.clone());
+        } else if pattern.source.is_pattern() {
+            describer.summarize_devices(sql, pattern, &mut reply.monitor)?;
         }
         Ok(reply)
     });
@@ -437,27 +442,17 @@ pub(super) async fn add(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
             break (definition, names, reply);
         }
     };
-    if reply.unchanged {
-        return Ok(reply);
+    if !reply.unchanged {
+        let change = if reply.created { "added" } else { "set" };
+        call.audit(&format!("monitor/{}", definition.channel), change);
+        announce(call).await?;
+        if definition.source.is_pattern() {
+            let devices = DevicePreviews::latest(call, &definition, &device_names).await?;
+            devices.record(call).await?;
+            reply.feedback.warn(devices.warning);
+        }
     }
-
-    let change = if reply.created { "added" } else { "set" };
-    call.audit(&format!("monitor/{}", definition.channel), change);
-    announce(call).await?;
-    if definition.source.is_pattern() {
-        let devices = DevicePreviews::latest(call, &definition, &device_names).await?;
-        devices.record(call).await?;
-        reply.feedback.warn(devices.warning);
-        // The reply keeps the verdicts of its preview, and gets the devices that were just judged.
-        let monitor = reply.monitor;
-        let describe = call.scan(move |sql, call| {
-            let mut info = monitor.clone();
-            let patterns = call.server.effects.monitors.current_patterns(sql)?;
-            Describer::new(sql, call, &patterns)?.summarize_devices(sql, &definition, &mut info)?;
-            Ok(info)
-        });
-        reply.monitor = describe.await?;
-    }
+    add_devices(call, definition, &mut reply).await?;
     Ok(reply)
 }
 

@@ -118,7 +118,8 @@ pub(super) fn locked_channels(name: &str) -> Vec<String> {
     Vec::from_iter(channel.map(|channel| channel.to_string()))
 }
 
-/// Returns the reply that describes a monitor, with the verdicts on the reading of a `preview`.
+/// Returns the reply that describes a monitor, with the verdicts on the reading of a `preview`. That
+/// of a pattern still needs [`add_devices`].
 pub(super) fn reply(
     sql: &mut dyn Sql,
     call: &OwnedCall,
@@ -151,8 +152,28 @@ pub(super) fn reply(
         reading: preview.map(|preview| preview.reading.clone()),
         targets: paged.len() as u64,
         feedback,
-        monitor: Describer::new(sql, call, patterns)?.describe(sql, monitor)?,
+        monitor: Describer::new(sql, call, patterns)?.describe_row(&mut monitor),
     })
+}
+
+/// Adds the devices to the [`reply`] about a pattern. They can be thousands, so this is a scan.
+pub(super) async fn add_devices(
+    call: &Arc<OwnedCall>,
+    definition: MonitorDefinition,
+    reply: &mut MonitorReply,
+) -> Result<()> {
+    if !definition.source.is_pattern() {
+        return Ok(());
+    }
+    let monitor = reply.monitor.clone();
+    let describe = call.scan(move |sql, call| {
+        let mut info = monitor.clone();
+        let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        Describer::new(sql, call, &patterns)?.summarize_devices(sql, &definition, &mut info)?;
+        Ok(info)
+    });
+    reply.monitor = describe.await?;
+    Ok(())
 }
 
 /// Returns a monitor's ping URL, or an empty string if it takes no pings.
@@ -186,13 +207,16 @@ async fn regenerate(call: Arc<OwnedCall>) -> Result<MonitorReply> {
             format!("you now own the monitor of {channel}")
         };
         let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        let definition = row.definition.clone();
         let monitor = patterns.complete(row, hubbub_store::now(sql)?);
-        reply(sql, call, &patterns, monitor, summary, None)
+        let reply = reply(sql, call, &patterns, monitor, summary, None)?;
+        Ok((definition, reply))
     });
-    let reply = write.await?;
+    let (definition, mut reply) = write.await?;
     let object = format!("monitor/{}", reply.monitor.channel);
     call.audit(&object, "new ping URL");
     announce(&call).await?;
+    add_devices(&call, definition, &mut reply).await?;
     Ok(reply)
 }
 

@@ -206,19 +206,6 @@ impl<'a> Describer<'a> {
         Ok(infos)
     }
 
-    /// Describes a monitor, which need not be stored.
-    pub(super) fn describe(
-        &self,
-        sql: &mut dyn Sql,
-        mut monitor: Monitor,
-    ) -> SqlResult<MonitorInfo> {
-        let mut info = self.describe_row(&mut monitor);
-        if monitor.definition.source.is_pattern() {
-            self.summarize_devices(sql, &monitor.definition, &mut info)?;
-        }
-        Ok(info)
-    }
-
     /// Calls [`Describer::summarize`] with all devices that the caller may see.
     pub(super) fn summarize_devices(
         &self,
@@ -311,7 +298,8 @@ impl<'a> Describer<'a> {
         report_down_count(info, down);
     }
 
-    fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
+    /// Describes a monitor, which need not be stored, without the devices of a pattern.
+    pub(super) fn describe_row(&self, monitor: &mut Monitor) -> MonitorInfo {
         status::anticipate(monitor, &self.outages, self.now);
         let (state, problem) = status::status(monitor, self.now);
         let held_by = status::held_by(monitor);
