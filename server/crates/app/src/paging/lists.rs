@@ -19,11 +19,15 @@ pub(super) fn max_bytes(caller: &Caller) -> Result<usize> {
 /// Shortens a list to [`DEFAULT_LIST_ROWS`] rows and about `max_bytes`, but keeps its first row.
 /// Returns `true` if any row was removed.
 pub(super) fn truncate<T: Serialize>(rows: &mut Vec<T>, max_bytes: usize) -> bool {
-    let size = |row: &T| serde_json::to_string(row).map_or(0, |json| json.len());
     let fitting = count_fitting(rows.iter().map(size), DEFAULT_LIST_ROWS, max_bytes);
     let is_truncated = fitting < rows.len();
     rows.truncate(fitting);
     is_truncated
+}
+
+/// Returns the size of a row as JSON, in bytes.
+pub(super) fn size<T: Serialize>(row: &T) -> usize {
+    serde_json::to_string(row).map_or(0, |json| json.len())
 }
 
 /// Returns the account name in a principal, if it has one.

@@ -6,6 +6,7 @@ use crate::accounts::db::acl;
 use crate::channels::durable::make_persistent;
 use crate::channels::sync::ChannelSync;
 use crate::chat::db::conversations;
+use crate::paging::alerts::db::Alert;
 use crate::paging::alerts::escalation::Pager;
 use crate::paging::alerts::key::Sender;
 use crate::paging::alerts::question::{self, QuestionStep};
@@ -89,49 +90,49 @@ impl EffectContext {
         let key = &sender.select_key(sql, &self.access, channel, item)?;
         if let Some(tenant) = author.tenant {
             quota::check(sql, channel, key, item, tenant, &sender.token)?;
-            if author.question.is_none()
-                && let Some(alert) = alerts::db::unresolved(sql, channel, key)?
-                && let Some(denial) =
-                    question::change_denial(&alert, &Headers::trusted(item.headers))
-            {
-                return Err(denial.into());
-            }
         }
+        if author.tenant.is_none() && principal.is_none() {
+            return Ok(());
+        }
+        let Some(alert) = alerts::db::unresolved(sql, channel, key)? else {
+            return Ok(());
+        };
 
+        if author.tenant.is_some()
+            && author.question.is_none()
+            && let Some(denial) = question::change_denial(&alert, &Headers::trusted(item.headers))
+        {
+            return Err(denial.into());
+        }
         let Some(principal) = principal else {
             return Ok(());
         };
-        if self.is_revoked_ack(sql, channel, key, item, principal)? {
+        if self.is_revoked_ack(sql, &alert, item, principal)? {
             let message = format!("you may no longer acknowledge the alerts of {channel}");
             return Err(ProtocolError::new(Code::NotAllowed, message).into());
         }
         if let Some(tenant) = author.tenant
-            && self.is_unseen_change(sql, channel, key, item, principal, tenant)?
+            && self.is_unseen_change(&alert, item, principal, tenant)
         {
             return Err(unseen_alert(channel).into());
         }
         Ok(())
     }
 
-    /// Returns `true` if `item` acknowledges or resolves an alert that `author` can neither read nor
+    /// Returns `true` if `item` acknowledges or resolves an `alert` that `author` can neither read nor
     /// has reported, on behalf of `tenant`.
     fn is_unseen_change(
         &self,
-        sql: &mut dyn HubLock,
-        channel: &str,
-        key: &str,
+        alert: &Alert,
         item: &Item<'_>,
         author: &Principal,
         tenant: Tenant,
-    ) -> Result<bool, Error> {
+    ) -> bool {
+        let channel = &alert.channel;
         let login = self.access.login(author.clone());
-        if matches!(alert_state(channel, item), None | Some(AlertState::Open))
-            || self.access.may(Some(&login), Permission::Read, channel)
-        {
-            return Ok(false);
-        }
-        let alert = alerts::db::unresolved(sql, channel, key)?;
-        Ok(alert.is_some_and(|alert| !transition::has_reported(&alert, tenant)))
+        !matches!(alert_state(channel, item), None | Some(AlertState::Open))
+            && !self.access.may(Some(&login), Permission::Read, channel)
+            && !transition::has_reported(alert, tenant)
     }
 
     /// Returns `true` for a public default channel. See [`make_persistent`].
@@ -147,26 +148,21 @@ impl EffectContext {
     fn is_revoked_ack(
         &self,
         sql: &mut dyn HubLock,
-        channel: &str,
-        key: &str,
+        alert: &Alert,
         item: &Item<'_>,
         author: &Principal,
     ) -> Result<bool, Error> {
-        if alert_state(channel, item) != Some(AlertState::Acked) {
-            return Ok(false);
-        }
-        let Some(alert) = alerts::db::latest(sql, channel, key)? else {
-            return Ok(false);
-        };
         // Loading the ACLs can be slow, so skip an acknowledgment that changes nothing.
-        if !transition::is_changed_by_ack(&alert, &Headers::trusted(item.headers)) {
+        if alert_state(&alert.channel, item) != Some(AlertState::Acked)
+            || !transition::is_changed_by_ack(alert, &Headers::trusted(item.headers))
+        {
             return Ok(false);
         }
         let access = acl::current(sql, &self.access)?;
         let login = access.login(author.clone());
         let now = hubbub_store::now(sql)?;
         Ok(access.check_not_revoked(author, now).is_err()
-            || ack_denial(sql, &access, Some(&login), &alert)?.is_some())
+            || ack_denial(sql, &access, Some(&login), alert)?.is_some())
     }
 }
 

@@ -1,8 +1,9 @@
 //! The commands `ask`, `await` and `answer`.
 
 use super::answers::{self, credential_of};
-use super::commands::{AlertChange, describe, may_know};
+use super::commands::{AlertChange, may_know};
 use super::db::{self, Alert, AlertId, NewDelivery};
+use super::info::describe;
 use super::question::{Question, QuestionStep};
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::arguments;

@@ -3,13 +3,12 @@
 //! `alert` is a convenience: it composes a message with the `alert` header, publishes it, and
 //! replies with the alert's new state.
 
-use super::clock::elapsed_ms;
 use super::db::{self, Alert, AlertId};
 use super::escalation::Pager;
 use super::feedback::{self, AlertAction};
+use super::info::describe_fully;
 use super::key::normalize_key;
 use super::list::{ListQuery, is_restricted};
-use super::ownership::Ownership;
 use super::responders::unseen_alert;
 use super::timeline;
 use super::timers::reopening;
@@ -17,7 +16,7 @@ use super::transition::{self, key_of};
 use crate::context::{
     Caller, OwnedCall, Result, Server, SqlResult, optional_pattern, validate_short_text,
 };
-use crate::paging::delivery::{DeliveryTable, Skip, Wakeups, ack_denial, respond_permission};
+use crate::paging::delivery::{Wakeups, ack_denial, respond_permission};
 use crate::paging::hub_message::{HubMessage, alert_item};
 use crate::paging::oncall::coverage::Coverage;
 use crate::paging::{arguments, lists};
@@ -27,28 +26,22 @@ use futures::future::{join_all, try_join_all};
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{Now, PublishOutcome, TurnContext};
 use hubbub_net::logging::audit::Actor;
-use hubbub_notify::displayed_headers;
+use hubbub_shared::clock;
 use hubbub_shared::message::alert::{self as header, AlertState};
 use hubbub_shared::message::{Headers, ItemBuf};
 use hubbub_shared::names::{ClientName, is_system_alert_channel, quote};
 use hubbub_shared::protocol::access::Permission;
 use hubbub_shared::protocol::command::{Command, Value};
-use hubbub_shared::protocol::delivery::{
-    AlertInfo, AlertReply, AlertsReply, DeliveryInfo, PagingStatus, SkipInfo,
-};
+use hubbub_shared::protocol::delivery::{AlertInfo, AlertReply, AlertsReply};
 use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::protocol::feedback::Feedback;
 use hubbub_shared::protocol::limits::MAX_ALERTS_PER_CHANGE;
 use hubbub_shared::protocol::reply::Reply;
-use hubbub_shared::{Timestamp, clock};
 use hubbub_store::{Sql, count_fitting, snapshot};
 use std::collections::HashMap;
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// The number of notifications that the timeline of an alert shows.
-const TIMELINE_ROWS: usize = 200;
 
 /// Identifies one occurrence of an alert.
 #[derive(Clone)]
@@ -70,127 +63,6 @@ impl AlertRef {
             Self::Id(id) => db::get(sql, *id),
             Self::Key(channel, key) => db::latest(sql, channel, key),
         }
-    }
-}
-
-/// Describes an alert with its timeline. If the caller may only publish to the channel, the content
-/// and the recipients are omitted.
-fn describe_fully(sql: &mut dyn Sql, call: &OwnedCall, alert: &Alert) -> SqlResult<AlertInfo> {
-    let table = call.server.delivery.table();
-    let retries = db::next_retries(sql, &[alert.id])?;
-    let mut info = describe(alert, &table, &retries, usize::MAX);
-    let principal = call.caller.principal();
-    let ownership = Ownership::new(&table, &call.server.access, principal, clock::timestamp());
-    info.mine = ownership.owns(sql, alert)?;
-    info.successor_id = db::successor(sql, alert)?.map(|it| it.id as u64);
-    if !call.may(Permission::Read, &alert.channel) {
-        (info.title, info.text) = (None, String::new());
-        info.headers = Headers::default();
-        return Ok(info);
-    }
-
-    info.events = timeline::events(sql, alert.id)?;
-    let skips = Skip::all(alert).into_iter();
-    info.skipped.extend(skips.map(|skip| SkipInfo {
-        recipient: skip.recipient,
-        obstacle: skip.obstacle,
-        at: skip.at,
-    }));
-    for delivery in db::deliveries(sql, alert.id, TIMELINE_ROWS)? {
-        let details = delivery.details;
-        let person = details.person.as_deref();
-        let shows_error = call.is_admin() || person.is_some_and(|name| call.is_own_account(name));
-        info.deliveries.push(DeliveryInfo {
-            destination: details.destination as u64,
-            policy: details.policy,
-            kind: details.kind,
-            reason: details.reason,
-            state: delivery.state,
-            queued_at: delivery.queued_at,
-            updated_at: delivery.updated_at,
-            attempts: delivery.attempts,
-            error: if shows_error { delivery.error } else { None },
-            person: details.person,
-        });
-    }
-    Ok(info)
-}
-
-/// Describes an alert without its timeline, as the reader's own. The text is shortened to `max_text_bytes`.
-pub(crate) fn describe(
-    alert: &Alert,
-    table: &DeliveryTable,
-    retries: &HashMap<AlertId, Timestamp>,
-    max_text_bytes: usize,
-) -> AlertInfo {
-    let text = alert.payload().to_text();
-    let end = text.floor_char_boundary(max_text_bytes);
-    let ellipsis = if end < text.len() { "…" } else { "" };
-    let now = clock::timestamp();
-    let silence = match alert.resolved_at {
-        Some(_) => None,
-        None => table.silence(&alert.channel, now),
-    };
-    let silenced_until = silence.map(|silence| silence.period(now).end);
-    // A new silence applies before the alert's timer has noticed it.
-    let paging = alert.paging.map(|paging| match silenced_until {
-        Some(until) => (PagingStatus::Silenced, until),
-        None => paging,
-    });
-    let news_at = transition::deferred_news_at(alert);
-    let next_page_at = match paging {
-        Some((PagingStatus::Active, at)) => {
-            let retry_at = retries.get(&alert.id).copied();
-            [Some(at), news_at, retry_at].into_iter().flatten().min()
-        }
-        Some((status, at)) if status.has_next_page() => Some(at),
-        _ => None,
-    };
-    let reopening_at = match alert.state() {
-        AlertState::Acked => alert.acked_until.into_iter().chain(news_at).min(),
-        _ => None,
-    };
-    let policy = table.policy_of(alert, now);
-    let last_step = policy.and_then(|it| it.steps.last());
-    let last_step_ms = last_step.map(|it| it.after_s as i64 * 1000);
-    let can_escalate = alert.is_unresolved()
-        && silence.is_none()
-        && last_step_ms > Some(elapsed_ms(alert, now).unwrap_or(0));
-    let mut headers = displayed_headers(&alert.headers());
-    AlertInfo {
-        id: alert.id as u64,
-        channel: alert.channel.clone(),
-        key: alert.key.clone(),
-        state: alert.state(),
-        title: headers.remove("title"),
-        text: format!("{}{ellipsis}", &text[..end]),
-        headers,
-        question: alert
-            .question
-            .as_ref()
-            .map(|question| question.info.clone()),
-        priority: alert.priority,
-        count: alert.open_count,
-        opened_by: alert.opened_by.clone(),
-        opened_at: alert.opened_at,
-        escalated_by: alert.escalated_by.clone(),
-        escalated_at: alert.escalated_at,
-        acked_by: alert.acked_by.clone(),
-        acked_at: alert.acked_at,
-        acked_until: reopening_at,
-        resolved_by: alert.resolved_by.clone(),
-        resolved_at: alert.resolved_at,
-        silenced_until,
-        silenced_by: silence.map(|silence| silence.author.clone()),
-        paging: paging.map(|(status, _)| status),
-        next_page_at,
-        can_escalate,
-        mine: true,
-        policy: paging.and(policy).map(|policy| policy.name.clone()),
-        successor_id: None,
-        events: Vec::new(),
-        deliveries: Vec::new(),
-        skipped: Vec::new(),
     }
 }
 
@@ -257,7 +129,7 @@ fn show(sql: &mut dyn Sql, call: &OwnedCall, selector: &AlertRef) -> SqlResult<O
     if !may_know(call, &alert) {
         return Ok(None);
     }
-    describe_fully(sql, call, &alert).map(Some)
+    Ok(describe_fully(sql, call, &[alert])?.pop())
 }
 
 /// Returns `true` if the caller may read an alert's channel, or may write to it and has reported the
@@ -614,16 +486,20 @@ async fn reply(
     let max_bytes = lists::max_bytes(&call.caller)?;
     let read = call.query(move |sql, call| {
         snapshot(sql, |sql| {
-            let mut replies = Vec::new();
-            for (selector, published) in &changed {
+            let mut alerts = Vec::new();
+            for (selector, _) in &changed {
                 let Some(alert) = selector.find(sql)? else {
                     break;
                 };
-                replies.push(describe_change(sql, call, action, &alert, *published)?);
+                alerts.push(alert);
+            }
+            let infos = describe_fully(sql, call, &alerts)?;
+            let mut replies = Vec::new();
+            for ((alert, info), (_, published)) in iter::zip(&alerts, infos).zip(&changed) {
+                replies.push(describe_change(call, action, alert, info, *published));
             }
             // A client would change a missing alert again, so only timelines may be left out.
-            let sizes = (replies.iter()).map(|reply| serde_json::json!(reply).to_string().len());
-            let fitting = count_fitting(sizes, usize::MAX, max_bytes);
+            let fitting = count_fitting(replies.iter().map(lists::size), usize::MAX, max_bytes);
             for AlertReply { alert, .. } in &mut replies[fitting..] {
                 alert.events.clear();
                 alert.deliveries.clear();
@@ -641,12 +517,12 @@ async fn reply(
 
 /// Returns the reply about one alert.
 fn describe_change(
-    sql: &mut dyn Sql,
     call: &OwnedCall,
     action: AlertAction,
     alert: &Alert,
+    info: AlertInfo,
     published: Option<PublishOutcome>,
-) -> SqlResult<AlertReply> {
+) -> AlertReply {
     let duplicate = match action {
         // An `open` message is a duplicate unless it has paged, in which case the alert stores its ID.
         AlertAction::Set(AlertState::Open) => {
@@ -659,7 +535,7 @@ fn describe_change(
     let coverage = Coverage::new(&table, &call.server.access);
     let targets = coverage.notified(&alert.channel, alert.priority, clock::timestamp());
     let mut reply = AlertReply {
-        alert: describe_fully(sql, call, alert)?,
+        alert: info,
         duplicate,
         subscribers: published.map_or(0, |published| published.receivers),
         targets: targets.len() as u64,
@@ -667,7 +543,7 @@ fn describe_change(
         feedback: Feedback::default(),
     };
     reply.feedback = feedback::compose(action, &reply, &call.caller.zone);
-    Ok(reply)
+    reply
 }
 
 /// Returns a message in which `by` acknowledges or resolves an alert.

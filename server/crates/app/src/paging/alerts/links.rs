@@ -4,8 +4,9 @@
 //! valid for as long as both exist. It also covers the alerts that were bundled into the page.
 //! Alerts whose channel the destination may no longer receive are left out.
 
-use super::commands::{AlertChange, describe};
+use super::commands::AlertChange;
 use super::db::{self, Alert};
+use super::info::describe;
 use crate::context::{Result, Server};
 use crate::paging::delivery::ack_denial;
 use futures::future::try_join_all;

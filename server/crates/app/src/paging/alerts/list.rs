@@ -3,8 +3,8 @@
 //! Access and ownership are not in the database, so SQL cannot rank. Each request scans a few
 //! columns of all candidates, whose number the quotas bound, and loads only the alerts of its page.
 
-use super::commands::describe;
 use super::db::{self, AlertId};
+use super::info::describe;
 use super::ownership::Ownership;
 use crate::context::{OwnedCall, Result, SqlResult};
 use crate::paging::delivery::DeliveryTable;

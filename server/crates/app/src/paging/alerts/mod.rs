@@ -12,6 +12,7 @@ pub mod db;
 pub(crate) mod escalation;
 mod feedback;
 mod group;
+mod info;
 pub(crate) mod key;
 pub(crate) mod links;
 mod list;

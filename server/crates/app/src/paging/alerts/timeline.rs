@@ -20,7 +20,7 @@ pub(crate) fn add_change(
         AlertEventKind::Acked | AlertEventKind::StillSnoozed => alert.acked_until,
         _ => None,
     };
-    sql.execute(
+    sql.send(
         insert,
         &[&alert.id, &kind.to_string(), &author, &at, &until],
     )?;
@@ -39,25 +39,24 @@ pub(crate) fn add_note(
 ) -> Result<(), Error> {
     let insert = "INSERT INTO alert_event (alert, kind, author, at_ms, note)
         SELECT id, 'note', $2, now_ms(), $3 FROM alert WHERE id = $1";
-    sql.execute(insert, &[&alert, &author, &note])?;
+    sql.send(insert, &[&alert, &author, &note])?;
     trim(sql, alert, true)
 }
 
-/// Returns the events of an alert, oldest first.
-pub(crate) fn events(sql: &mut dyn Sql, alert: AlertId) -> Result<Vec<AlertEvent>, Error> {
+/// Returns the events of each of the `alerts`, oldest first.
+pub(crate) fn events(sql: &mut dyn Sql, alerts: &[AlertId]) -> Result<Vec<Vec<AlertEvent>>, Error> {
     let select = "SELECT kind, author, at_ms, until_ms, note FROM alert_event
         WHERE alert = $1 ORDER BY id";
-    let rows: Vec<((_, _), _, Option<Timestamp>, _)> = sql.query(select, &[&alert])?;
-    let events = rows
-        .into_iter()
-        .map(|((kind, by), at, until, note)| AlertEvent {
-            kind,
-            by,
-            at,
-            until,
-            note,
-        });
-    Ok(events.collect())
+    let to_event = |((kind, by), at, until, note)| AlertEvent {
+        kind,
+        by,
+        at,
+        until,
+        note,
+    };
+    let timelines = sql.query_each(select, alerts, &[])?.into_iter();
+    let timelines = timelines.map(|rows| rows.into_iter().map(to_event).collect());
+    Ok(timelines.collect())
 }
 
 /// Returns the author and the text of the last note about an alert.
@@ -77,6 +76,5 @@ fn trim(sql: &mut dyn HubLock, alert: AlertId, is_note: bool) -> Result<(), Erro
         "WITH event AS (SELECT id FROM alert_event WHERE alert = $1 AND (kind = 'note') = $2)
         DELETE FROM alert_event WHERE id = (SELECT id FROM event ORDER BY id LIMIT 1 OFFSET $3)
             AND (SELECT count(*) FROM event) > 2 * $3";
-    sql.execute(delete, &[&alert, &is_note, &(MAX_ALERT_EVENTS / 2)])
-        .map(drop)
+    sql.send(delete, &[&alert, &is_note, &(MAX_ALERT_EVENTS / 2)])
 }

@@ -119,7 +119,7 @@ pub(super) fn changed_since(sql: &mut dyn Sql, version: i64) -> Result<Vec<Strin
 pub(super) fn touch(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
     let update =
         "UPDATE monitor SET version = (SELECT max(version) + 1 FROM monitor) WHERE channel = $1";
-    sql.execute(update, &[&channel]).map(drop)
+    sql.send(update, &[&channel])
 }
 
 /// Returns the monitors of all patterns.
@@ -189,8 +189,7 @@ pub fn create(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> Result<(), 
             priority, armed_ms, is_passing, is_down, counts_activity, runs)
         VALUES ($1, '', $2, '', $3, 0, 0, 0, false, false, false, '[]')";
     let tenant = monitor.tenant.to_string();
-    sql.execute(insert, &[&monitor.channel, &tenant, &monitor.created_at])
-        .map(drop)
+    sql.send(insert, &[&monitor.channel, &tenant, &monitor.created_at])
 }
 
 /// Stores the state of an existing monitor, with the options that patterns can change.
@@ -213,7 +212,7 @@ pub(crate) fn update(
         MonitorSource::Forgotten => "forgotten",
     };
     let inherits_schedule = definition.schedule.is_none() && !definition.source.is_pattern();
-    sql.execute(
+    sql.send(
         update,
         &[
             &definition.channel,
@@ -238,7 +237,7 @@ pub(crate) fn update(
         ],
     )?;
     let delete = "DELETE FROM monitor_activity WHERE channel = $1";
-    sql.execute(delete, &[&definition.channel]).map(drop)
+    sql.send(delete, &[&definition.channel])
 }
 
 /// Stores only [`State::success_at`] and [`State::judged_hlc`], which writes far less than
@@ -274,7 +273,7 @@ pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> 
         needs: monitor.needs.clone(),
         listing: monitor.listing.clone(),
     };
-    sql.execute(
+    sql.send(
         update,
         &[
             &monitor.channel,
@@ -285,10 +284,10 @@ pub fn update_definition(sql: &mut dyn HubLock, monitor: &MonitorDefinition) -> 
         ],
     )?;
     let delete = "DELETE FROM monitor_need WHERE channel = $1";
-    sql.execute(delete, &[&monitor.channel])?;
+    sql.send(delete, &[&monitor.channel])?;
     for cause in &monitor.needs {
         let insert = "INSERT INTO monitor_need (channel, cause) VALUES ($1, $2)";
-        sql.execute(insert, &[&monitor.channel, cause])?;
+        sql.send(insert, &[&monitor.channel, cause])?;
     }
     announce(sql, &monitor.channel)
 }
@@ -313,13 +312,13 @@ fn announce(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
 /// Records a channel that a pattern has left out for lack of quota, unless one is recorded already.
 pub fn set_left_out(sql: &mut dyn HubLock, pattern: &str, channel: &str) -> Result<(), Error> {
     let update = "UPDATE monitor SET left_out = $2 WHERE channel = $1 AND left_out IS NULL";
-    sql.execute(update, &[&pattern, &channel]).map(drop)
+    sql.send(update, &[&pattern, &channel])
 }
 
 /// Reverts [`set_left_out`].
 pub fn clear_left_out(sql: &mut dyn HubLock, pattern: &str) -> Result<(), Error> {
     let update = "UPDATE monitor SET left_out = NULL WHERE channel = $1 AND left_out IS NOT NULL";
-    sql.execute(update, &[&pattern]).map(drop)
+    sql.send(update, &[&pattern])
 }
 
 /// Returns each pattern that has left out a channel, with its tenant and that channel.
@@ -368,7 +367,7 @@ pub fn expedite_timers(sql: &mut dyn HubLock, pattern: &Pattern) -> Result<(), E
     let update = "UPDATE job SET due_ms = now_ms()
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
             AND due_ms + 0 > now_ms() AND NOT is_leased";
-    sql.execute(update, &[&TIMER_QUEUE, &channels]).map(drop)
+    sql.send(update, &[&TIMER_QUEUE, &channels])
 }
 
 /// Deletes the row of a channel or a pattern, with its timer. If somebody has added the channel's

@@ -59,7 +59,7 @@ pub(super) fn record(
     let at = last.map_or(at, |(last_at, _)| at.max(last_at));
     let upsert = "INSERT INTO monitor_change (channel, at_ms, is_up) VALUES ($1, $2, $3)
         ON CONFLICT (channel, at_ms) DO UPDATE SET is_up = excluded.is_up";
-    sql.execute(upsert, &[channel, &at, &is_up])?;
+    sql.send(upsert, &[channel, &at, &is_up])?;
     db::touch(sql, channel)?;
 
     // The last change before the longest span gives the state at its start.
@@ -70,8 +70,7 @@ pub(super) fn record(
                 ORDER BY at_ms DESC LIMIT 1 OFFSET $3) AS oldest
         ) AS bounds)";
     let expiry = now - MAX_UPTIME_SPAN;
-    sql.execute(trim, &[channel, &expiry, &(MAX_STATE_CHANGES - 1)])
-        .map(drop)
+    sql.send(trim, &[channel, &expiry, &(MAX_STATE_CHANGES - 1)])
 }
 
 /// Returns the changes of the monitors of `channels`, each oldest first.
@@ -110,6 +109,6 @@ pub(super) fn outages(
 /// Deletes the changes that a clock that was ahead has left in the future. The timers of the monitors
 /// then store their states again.
 pub(crate) fn rewind(sql: &mut dyn HubLock, now: Timestamp) -> Result<(), Error> {
-    sql.execute("DELETE FROM monitor_change WHERE at_ms > $1", &[&now])?;
+    sql.send("DELETE FROM monitor_change WHERE at_ms > $1", &[&now])?;
     feed::advance(sql, db::DELETIONS).map(drop)
 }

@@ -85,8 +85,7 @@ pub(crate) fn set_response(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), E
         WHERE alert = $1 AND kind = 'alert'";
     // An alert that is resolved may have been acknowledged only through an earlier one's snooze.
     let acked_at = alert.acked_at.filter(|_| alert.is_unresolved());
-    sql.execute(update, &[&alert.id, &acked_at, &alert.resolved_at])
-        .map(drop)
+    sql.send(update, &[&alert.id, &acked_at, &alert.resolved_at])
 }
 
 /// Removes the headline of an alert in `channel`, because its message was deleted.
@@ -97,12 +96,11 @@ pub(crate) fn erase_headline(
 ) -> Result<(), Error> {
     let update = "UPDATE alert_fact SET headline = ''
         WHERE alert = $1 AND kind = 'alert' AND channel = $2";
-    sql.execute(update, &[&alert, &channel]).map(drop)
+    sql.send(update, &[&alert, &channel])
 }
 
 pub(crate) fn delete_by_channel(sql: &mut dyn HubLock, channel: &str) -> Result<(), Error> {
-    sql.execute("DELETE FROM alert_fact WHERE channel = $1", &[&channel])
-        .map(drop)
+    sql.send("DELETE FROM alert_fact WHERE channel = $1", &[&channel])
 }
 
 /// Returns the facts that follow the one with this time and id, and are before `end`.

@@ -153,8 +153,7 @@ pub fn add_delivery(sql: &mut dyn HubLock, delivery: &NewDelivery) -> Result<Opt
 pub fn carry_over_forwards(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET round = $2
         WHERE alert = $1 AND round = $3 AND policy IS NULL AND step >= 0";
-    sql.execute(update, &[&alert.id, &alert.round, &(alert.round - 1)])
-        .map(drop)
+    sql.send(update, &[&alert.id, &alert.round, &(alert.round - 1)])
 }
 
 /// Returns `true` if the notification with this id belongs to the current round of its alert.
@@ -199,8 +198,7 @@ pub fn update_delivery(
     let update = "UPDATE alert_delivery SET state = $2, error = $3, attempts = attempts + 1,
             updated_ms = now_ms()
         WHERE id = $1 AND state NOT IN ('accepted', 'waiting')";
-    sql.execute(update, &[&id, &state.to_string(), &error])
-        .map(drop)
+    sql.send(update, &[&id, &state.to_string(), &error])
 }
 
 /// Returns since when the page with this id waits for a check of its probe, if it does.
@@ -216,7 +214,7 @@ pub(crate) fn set_recheck_since(
     since: Option<Timestamp>,
 ) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET recheck_ms = $2 WHERE id = $1";
-    sql.execute(update, &[&id, &since]).map(drop)
+    sql.send(update, &[&id, &since])
 }
 
 /// Returns `true` if a destination has pending pages that were queued before its latest error.
@@ -267,7 +265,7 @@ pub fn take_waiting(
 /// Records that a notification may have arrived, although its attempt has timed out.
 pub fn mark_unconfirmed(sql: &mut dyn HubLock, id: i64) -> Result<(), Error> {
     let update = "UPDATE alert_delivery SET is_unconfirmed = true WHERE id = $1";
-    sql.execute(update, &[&id]).map(drop)
+    sql.send(update, &[&id])
 }
 
 /// Records that a notification was canceled after `attempts` had begun. If the outcome of one is
@@ -281,14 +279,14 @@ pub fn cancel_delivery(
     let update = "UPDATE alert_delivery SET state = 'canceled',
             is_unconfirmed = is_unconfirmed OR attempts < $2, error = $3, updated_ms = now_ms()
         WHERE id = $1 AND state NOT IN ('accepted', 'waiting')";
-    sql.execute(update, &[&id, &attempts, &error])?;
+    sql.send(update, &[&id, &attempts, &error])?;
     if error.is_some() {
         // Copy the error to the pages that this one has replaced, so that `add_delivery` can queue
         // them again too.
         let replaced = "UPDATE alert_delivery SET error = $2
             WHERE state = 'canceled' AND error IS NULL AND step >= 0 AND (alert, round, destination)
                 = (SELECT alert, round, destination FROM alert_delivery WHERE id = $1)";
-        sql.execute(replaced, &[&id, &error])?;
+        sql.send(replaced, &[&id, &error])?;
     }
     Ok(())
 }
@@ -333,11 +331,11 @@ pub fn add_bundle(
 ) -> Result<(), Error> {
     let delete = "DELETE FROM alert_bundle WHERE link IN (SELECT link FROM alert_bundle
         WHERE alert = $1 ORDER BY sent_ms DESC LIMIT 100 OFFSET 99)";
-    sql.execute(delete, &[&alert])?;
+    sql.send(delete, &[&alert])?;
     let insert = "INSERT INTO alert_bundle VALUES ($1, $2, $3, now_ms())
         ON CONFLICT (link) DO UPDATE SET sent_ms = excluded.sent_ms";
     let counted = serde_json::to_string(counted).expect("numbers serialize to JSON");
-    sql.execute(insert, &[&link, &alert, &counted]).map(drop)
+    sql.send(insert, &[&link, &alert, &counted])
 }
 
 /// Returns the alerts that [`add_bundle`] has recorded for `link`, if any.
@@ -355,7 +353,7 @@ pub(crate) fn cancel_deliveries(
     let update = "UPDATE alert_delivery SET state = 'canceled', updated_ms = now_ms()
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL)
             AND destination = ANY($1) AND state IN ('queued', 'retrying')";
-    sql.execute(update, &[&destinations]).map(drop)
+    sql.send(update, &[&destinations])
 }
 
 /// Allows [`add_delivery`] to replace the failed notifications of unresolved alerts on a destination.
@@ -363,7 +361,7 @@ pub fn reset_failed_deliveries(sql: &mut dyn HubLock, destination: QueueId) -> R
     let update = "UPDATE alert_delivery SET state = 'canceled'
         WHERE alert IN (SELECT id FROM alert WHERE resolved_ms IS NULL AND acked_ms IS NULL)
             AND destination = $1 AND state = 'failed'";
-    sql.execute(update, &[&destination]).map(drop)
+    sql.send(update, &[&destination])
 }
 
 /// Returns the pending notifications on a destination about any occurrence of an alert, oldest first.
@@ -465,16 +463,14 @@ pub fn next_retries(
     sql.query(select, &[&alerts]).map(HashMap::from_iter)
 }
 
-/// Returns the latest `limit` notifications about an alert, oldest first.
+/// Returns the latest `limit` notifications about each of the `alerts`, newest first.
 pub fn deliveries(
     sql: &mut dyn Sql,
-    alert: AlertId,
+    alerts: &[AlertId],
     limit: usize,
-) -> Result<Vec<DeliveryRecord>, Error> {
+) -> Result<Vec<Vec<DeliveryRecord>>, Error> {
     let select = select_deliveries!("alert = $1 ORDER BY id DESC LIMIT $2");
-    let mut rows = sql.query(select, &[&alert, &limit])?;
-    rows.reverse();
-    Ok(rows)
+    sql.query_each(select, alerts, &[&limit])
 }
 
 /// Returns the latest notification about an alert on each destination.
@@ -497,7 +493,7 @@ pub fn trim_deliveries(
     let delete = "DELETE FROM alert_delivery WHERE alert = $1 AND (round < $2 OR reason = 'repeated')
         AND id <= (SELECT id FROM alert_delivery WHERE alert = $1 ORDER BY id DESC LIMIT 1 OFFSET $3)
         AND id NOT IN (SELECT max(id) FROM alert_delivery WHERE alert = $1 GROUP BY destination, state)";
-    sql.execute(delete, &[&alert, &round, &retained]).map(drop)
+    sql.send(delete, &[&alert, &round, &retained])
 }
 
 impl FromRow for PendingNotice {

@@ -272,7 +272,7 @@ pub fn mark_reminded(sql: &mut dyn HubLock, author: &str) -> Result<Vec<AlertId>
 /// Makes the acknowledgment of an alert expire now, so that its timer reopens it.
 pub fn expire_acknowledgment(sql: &mut dyn HubLock, id: AlertId) -> Result<(), Error> {
     let update = "UPDATE alert SET acked_until_ms = now_ms() WHERE id = $1";
-    sql.execute(update, &[&id]).map(drop)
+    sql.send(update, &[&id])
 }
 
 /// Returns the number of open alerts and the number of acknowledged ones.
@@ -376,7 +376,7 @@ pub fn update(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
         WHERE id = $1";
     let snooze = alert.snooze.as_ref().map(serde_json::to_string);
     let question = alert.question.as_ref().map(serde_json::to_string);
-    sql.execute(
+    sql.send(
         update,
         &[
             &alert.id,
@@ -408,7 +408,6 @@ pub fn update(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> {
             &question.and_then(Result::ok),
         ],
     )
-    .map(drop)
 }
 
 /// Stores [`Alert::paging`] and [`Alert::skipped`], which [`update`] does not.
@@ -417,8 +416,7 @@ pub fn update_paging(sql: &mut dyn HubLock, alert: &Alert) -> Result<(), Error> 
         WHERE id = $1";
     let (status, at) = alert.paging.unzip();
     let status = status.map(|status| status.to_string());
-    sql.execute(update, &[&alert.id, &status, &at, &alert.skipped])
-        .map(drop)
+    sql.send(update, &[&alert.id, &status, &at, &alert.skipped])
 }
 
 /// Sets an alert's timer to `due_at`.
@@ -477,7 +475,7 @@ pub fn expedite_timers(sql: &mut dyn HubLock, patterns: &[Pattern]) -> Result<()
     let update = "UPDATE job SET due_ms = now_ms()
         WHERE queue = (SELECT id FROM queue WHERE name = $1) AND key = ANY($2)
             AND due_ms + 0 > now_ms() AND NOT is_leased";
-    sql.execute(update, &[&TIMER_QUEUE, &keys]).map(drop)
+    sql.send(update, &[&TIMER_QUEUE, &keys])
 }
 
 /// Deletes occurrences with their timers and their record of deliveries.
@@ -487,15 +485,14 @@ pub fn delete(sql: &mut dyn HubLock, ids: &[AlertId]) -> Result<(), Error> {
     }
     let keys: Vec<String> = ids.iter().map(ToString::to_string).collect();
     queue::cancel_timers(sql, TIMER_QUEUE, &keys)?;
-    sql.execute("DELETE FROM alert WHERE id = ANY($1)", &[&ids])
-        .map(drop)
+    sql.send("DELETE FROM alert WHERE id = ANY($1)", &[&ids])
 }
 
 /// Makes an alert count toward the history of `tenant`. It must be resolved.
 pub fn transfer_resolved(sql: &mut dyn HubLock, id: AlertId, tenant: Tenant) -> Result<(), Error> {
     // With a condition on `resolved_ms`, PostgreSQL may scan the index of all resolved alerts.
     let update = "UPDATE alert SET tenant = $2 WHERE id = $1";
-    sql.execute(update, &[&id, &tenant.to_string()]).map(drop)
+    sql.send(update, &[&id, &tenant.to_string()])
 }
 
 /// Deletes a tenant's resolved alerts, except for the `retained` that were resolved last and for
