@@ -25,6 +25,8 @@ on_every_store!(
     usage_counters_follow_their_rows,
     several_queues_are_filled_and_claimed_together,
     savepoint_undoes_only_its_own_writes,
+    sent_writes_are_seen_in_order,
+    failure_of_a_sent_write_commits_nothing,
 );
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -379,6 +381,42 @@ fn savepoint_undoes_only_its_own_writes(storage: &Storage) {
         );
         assert_eq!(sql.last_position()?, Position::new(11));
         assert_eq!(append(sql, "ops", 12)?, 3);
+        Ok(())
+    });
+}
+
+const INSERT_QUEUE: &str = "INSERT INTO queue (name) VALUES ($1)";
+
+fn sent_writes_are_seen_in_order(storage: &Storage) {
+    commit(&mut *storage.open("alpha"), |sql| {
+        sql.send(INSERT_QUEUE, &[&"0"])?;
+        for step in 0..1_000 {
+            let rename = "UPDATE queue SET name = $2 WHERE name = $1";
+            sql.send(rename, &[&step.to_string(), &(step + 1).to_string()])?;
+        }
+        assert!(queue::find(sql, "1000")?.is_some());
+        Ok(())
+    });
+}
+
+fn failure_of_a_sent_write_commits_nothing(storage: &Storage) {
+    let database = &mut *storage.open("alpha");
+    let mut attempt = |first: &str, second: &str| {
+        let mut sql = database.begin(Durability::Relaxed, &[])?;
+        sql.send(INSERT_QUEUE, &[&first])?;
+        sql.savepoint()?;
+        sql.send(INSERT_QUEUE, &[&second])?;
+        sql.roll_back_to_savepoint()?;
+        sql.commit()
+    };
+    // The first attempt prepares the statements, so that the second needs no round trip for that.
+    attempt("kept", "undone").unwrap();
+    attempt("twice", "twice").unwrap_err();
+
+    commit(database, |sql| {
+        assert!(queue::find(sql, "kept")?.is_some());
+        assert_eq!(queue::find(sql, "undone")?, None);
+        assert_eq!(queue::find(sql, "twice")?, None);
         Ok(())
     });
 }

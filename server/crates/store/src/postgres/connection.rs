@@ -33,6 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const CHOICE_LIFETIME: Duration = Duration::from_secs(10);
 /// The timeout per statement. Allows for a lagging replica, or a large page from a slow disk.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most statements that wait for the next request, whose timeout they share.
+const MAX_QUEUED: usize = 256;
 
 /// Session settings that override the operator's defaults:
 ///
@@ -344,6 +346,9 @@ impl PgConnection {
     /// Queues a statement of a transaction. It is sent ahead of the next request, in the same round
     /// trip, and its failure is reported as that request's.
     pub(super) fn queue(&mut self, sql: &'static str, values: Values) -> Result<(), Error> {
+        if self.queued.len() >= MAX_QUEUED {
+            self.pipeline(&[])?;
+        }
         let statement = self.prepare(sql)?;
         self.queued.push((statement, values));
         Ok(())

@@ -493,7 +493,9 @@ impl Transaction for PostgresTransaction<'_> {
     }
 
     fn roll_back_to_savepoint(&mut self) -> Result<(), Error> {
-        self.connection.queue("ROLLBACK TO work", Vec::new())?;
+        // This also ends the aborted state after a queued statement has failed. In one round trip with
+        // the commit, that would succeed and yet report the failure.
+        self.connection.execute_batch("ROLLBACK TO work")?;
         self.rows = BufferedRows::default();
         self.deferred.clear();
         self.connection.origins.clear();

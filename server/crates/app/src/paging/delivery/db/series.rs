@@ -54,7 +54,7 @@ pub(crate) fn save(sql: &mut dyn HubLock, all: &BTreeMap<String, Series>) -> Res
         ..NewJob::default()
     });
     let queue: QueueId = queue::open(sql, QUEUE)?;
-    queue::enqueue(sql, queue, &Vec::from_iter(rows)).map(drop)
+    queue::enqueue(sql, queue, &Vec::from_iter(rows))
 }
 
 /// Forgets the least recently updated series beyond [`MAX_SERIES`].
