@@ -85,6 +85,7 @@ import { loadLogin, saveChanges } from "./storage.js";
  * @property {[conversation: DeepReadonly<Conversation>]} read The read marker advanced.
  * @property {[message: Message, previous: unknown]} amended A message was edited or deleted.
  *   `previous` is its former payload, if that was in memory.
+ * @property {[payloads: unknown[]]} historyLoaded The hub has returned a page of older messages.
  * @property {[target: ScrollTarget]} scroll The message list must scroll.
  * @property {[]} draftChanged `draft` changed, or another draft or an unfinished edit did.
  * @property {[contacts: ContactInfo[]]} contactsLoaded The hub listed the user's contact methods.

@@ -114,6 +114,10 @@ export class ChannelController {
     on("joined", (conversation) => {
       if (conversation === state.current) this.#loadMembership();
     });
+    on("historyLoaded", (payloads) => {
+      if (!state.channels.omitted) return;
+      if (payloads.some((data) => mentionedChannels(state, data).hasUnknown)) this.loadRest();
+    });
     on("message", () => {
       if (!state.channels.retained) return;
       this.#retainedTimer ??= setTimeout(() => this.#loadRetained(), RETAINED_DELAY_MS);

@@ -232,8 +232,11 @@ export class HistoryController {
    * @param {string} channel
    * @param {Omit<Commands["history"]["args"], "channel">} args
    */
-  fetchMessages(channel, args) {
-    return this.#connection.request("history", { channel: `#${channel}`, ...args });
+  async fetchMessages(channel, args) {
+    const page = await this.#connection.request("history", { channel: `#${channel}`, ...args });
+    const payloads = page.messages.map((message) => message.data);
+    this.#store.emit("historyLoaded", payloads);
+    return page;
   }
 
   /**
