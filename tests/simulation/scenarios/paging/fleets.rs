@@ -45,6 +45,15 @@ fn list_reads_only_the_devices_that_it_shows_or_that_have_changed(world: &World)
     report(world, &f, 0..100, "9");
     let list = f.run("monitors");
     assert_eq!(list["monitors"][0]["problem"], "102 devices are down");
+
+    for index in (0..100).chain(299..301) {
+        f.run(&format!("silence meters.unit{index} 1h"));
+    }
+    let row = &f.run("monitors")["monitors"][0];
+    assert_eq!(
+        (&row["state"], &row["problem"]),
+        (&json!("up"), &Value::Null)
+    );
 }
 
 fn change_of_a_pattern_does_not_read_the_others(world: &World) {

@@ -300,28 +300,25 @@ pub(super) async fn validate(call: &Arc<OwnedCall>) -> Result<MonitorReply> {
         Err(_) if unchanged && call.is_admin() => request.definition.ping_key.clear(),
         result => result?,
     }
-    let definition = request.definition.clone();
     let read = call.query(move |sql, call| {
         let now = hubbub_store::now(sql)?;
         let row = request.to_row(db::find(sql, &request.definition.channel)?, now);
         let patterns = call.server.effects.monitors.current_patterns(sql)?;
+        let holder = key_holder(sql, &row.definition)?;
+        let monitor = patterns.complete(row, now);
+        let mut reply = reply(sql, call, &patterns, monitor, summary, None)?;
+        if request.definition.source.is_pattern() {
+            let describer = Describer::new(sql, call, &patterns)?;
+            describer.summarize_devices(sql, &request.definition, &mut reply.monitor)?;
+        }
         Ok(MonitorReply {
             created: request.existing.is_none(),
             unchanged,
-            key_holder: key_holder(sql, &row.definition)?,
-            ..reply(
-                sql,
-                call,
-                &patterns,
-                patterns.complete(row, now),
-                summary,
-                None,
-            )?
+            key_holder: holder,
+            ..reply
         })
     });
-    let mut reply = read.await?;
-    add_devices(call, definition, &mut reply).await?;
-    Ok(reply)
+    read.await
 }
 
 /// Shows the verdict of the requested monitor on the latest reading, or on one check.

@@ -119,7 +119,7 @@ pub(super) fn locked_channels(name: &str) -> Vec<String> {
 }
 
 /// Returns the reply that describes a monitor, with the verdicts on the reading of a `preview`. That
-/// of a pattern still needs [`add_devices`].
+/// of a pattern lacks the devices.
 pub(super) fn reply(
     sql: &mut dyn Sql,
     call: &OwnedCall,

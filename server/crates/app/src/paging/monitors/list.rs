@@ -108,9 +108,10 @@ fn parse_span(command: &Command<'_>) -> Result<Duration> {
         .ok_or_else(|| ProtocolError::bad_argument("span must be a duration from 1m to 90d"))
 }
 
-/// Says how many of a pattern's devices are down, if they are more than a list shows.
+/// Says how many of a pattern's devices are down, if they are more than a list shows, and not all
+/// are silenced.
 fn report_down_count(pattern: &mut MonitorInfo, count: usize) {
-    if count > MAX_LISTED_DEVICES {
+    if pattern.state == MonitorState::Down && count > MAX_LISTED_DEVICES {
         pattern.problem = Some(format!("{count} devices are down"));
     }
 }
