@@ -11,7 +11,15 @@ import socket
 import sys
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, click, commander, expect_online, fake_push_subscription, log_in, log_out
+from support import (
+    DESKTOP,
+    click,
+    commander,
+    expect_online,
+    fake_push_subscription,
+    log_in,
+    log_out,
+)
 
 HUB, OPERATOR_TOKEN = sys.argv[1:3]
 command = commander(HUB, OPERATOR_TOKEN)
@@ -57,7 +65,7 @@ def logout_does_not_ask_if_another_method_pages(page):
 
 # It accepts connections and never answers, so no delivery fails while the test runs.
 listener = socket.create_server(("127.0.0.1", 0))
-address = "%s:%d" % listener.getsockname()
+address = f"127.0.0.1:{listener.getsockname()[1]}"
 command("account", action="add", name="ann", role="admin", password="correct-horse")
 expect.set_options(timeout=30_000)
 with sync_playwright() as playwright:

@@ -14,6 +14,7 @@ import socketserver
 import sys
 import threading
 import time
+from typing import ClassVar
 from urllib.error import HTTPError
 from urllib.parse import urlsplit
 
@@ -33,7 +34,7 @@ class Network(socketserver.BaseRequestHandler):
     drops_replies = False
     # The network goes down as soon as the browser sends these bytes.
     fails_at = None
-    sockets = []
+    sockets: ClassVar[list[socket.socket]] = []
 
     @classmethod
     def cut(cls):

@@ -17,7 +17,17 @@ import threading
 import time
 
 from playwright.sync_api import expect, sync_playwright
-from support import DESKTOP, MailRelay, auditor, click, commander, expect_online, log_in, pick, serve
+from support import (
+    DESKTOP,
+    MailRelay,
+    auditor,
+    click,
+    commander,
+    expect_online,
+    log_in,
+    pick,
+    serve,
+)
 
 HUB, OPERATOR_TOKEN = sys.argv[1:3]
 command = commander(HUB, OPERATOR_TOKEN)
@@ -349,7 +359,7 @@ def errors_need_no_knowledge_of_commands(page):
 
 # It accepts connections and never answers, so no delivery fails while the test runs.
 listener = socket.create_server(("127.0.0.1", 0))
-PAGER = "http://%s:%d/pager" % listener.getsockname()
+PAGER = f"http://127.0.0.1:{listener.getsockname()[1]}/pager"
 RELAYS = serve(MailRelay), serve(MailRelay)
 for name in "ann", "bob":
     command("account", action="add", name=name, role="admin", password="correct-horse")
