@@ -1,5 +1,7 @@
 //! This server's view of the cluster: its own identity, the members, and the links (TCP
 //! connections) to them.
+//!
+//! A server that cannot store messages while a peer can is not ready, and sheds its senders.
 
 use super::balancer::{Balancer, PeerLoad};
 use super::config::LocalServer;

@@ -1,4 +1,6 @@
 //! The policy that keeps deliveries away from private networks (server-side request forgery).
+//!
+//! It runs in the DNS resolver, so a connection uses exactly the addresses that were checked.
 
 use crate::Invalid;
 use ipnet::{Ipv4Net, Ipv6Net};

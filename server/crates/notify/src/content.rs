@@ -1,6 +1,7 @@
 //! What a message shows besides its title and its text: links, a picture, an icon and tags.
 //!
-//! All of it comes from the publisher. The hub passes the URLs on, and never requests them.
+//! All of it comes from the publisher. The hub passes the URLs on, and never requests them. A URL is
+//! never shown without its host.
 
 use crate::address::is_public_domain;
 use crate::notification::{single_line, truncate};

@@ -1,4 +1,7 @@
 //! The configuration and the connections that all attempts share.
+//!
+//! A restore drill sends nothing. The server runs no dispatcher then, and `Sender::check_may_send`
+//! refuses all other connections.
 
 use crate::endpoint::PostUrl;
 use crate::http::{FORM_HEADER, HttpClient, HttpOverride, PostRequest, PostResponse, encode_form};

@@ -1,7 +1,8 @@
 //! Cache invalidation hints: notices that something in the database has changed.
 //!
 //! A hint does not contain the changed data. It can be lost if the connection between two servers
-//! is down or the sending server crashes, so subscribers must also react to [`Hint::Poll`].
+//! is down or the sending server crashes, so subscribers must also react to [`Hint::Poll`]. For that,
+//! each server checks once a second whether anything was committed.
 
 use crate::queue::QueueId;
 use crate::sql::SqlDialect;

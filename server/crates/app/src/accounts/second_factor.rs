@@ -1,4 +1,7 @@
 //! The `totp` command, and the check of a second factor's code at a login.
+//!
+//! A second factor is never cached, only whether an account has one. Each code is checked in a
+//! transaction, so it works once in the whole cluster.
 
 use super::commit::done;
 use super::db::logins;

@@ -1,4 +1,7 @@
 //! Commits access control changes and keeps this server's ACL cache in sync with the database.
+//!
+//! A change reaches all servers before its reply. A server that was suspended meanwhile reloads its
+//! ACLs before it reads more input.
 
 use super::db::acl::{self, LastUse, SecretName, SecretUse};
 use super::db::logins::{self, PasswordLogin};

@@ -3,6 +3,9 @@
 //! A message between two accounts is first committed to the channel of their conversation. Every
 //! message then goes to the recipient's connections as a `direct` event, or to the recipient's
 //! mailbox if none of them accepts it.
+//!
+//! That channel is a durable system channel, so history, search and read markers need no code for it.
+//! Its name has the accounts' serial numbers, so a reused account name inherits nothing.
 
 use super::offline;
 use crate::clients::{UserConnections, not_connected_here, resolve_name, successes};

@@ -1,4 +1,7 @@
 //! Tracks which of a channel's cached messages have no row in the database yet.
+//!
+//! A cached channel records the metadata version at which its history began, so a late flush never
+//! brings back the messages of a deleted channel.
 
 use super::Channel;
 use crate::history::RecordBuffer;

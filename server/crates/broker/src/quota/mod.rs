@@ -6,6 +6,8 @@
 //!
 //! The server decides which tenant a connection belongs to; this module only counts. No other
 //! module's lock is acquired while one of its locks is held.
+//!
+//! Rate limits use token buckets. Daily and hourly quotas, and log lines, are counted in fixed windows.
 
 pub(crate) mod log_limit;
 pub mod memory;

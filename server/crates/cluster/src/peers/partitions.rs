@@ -2,6 +2,9 @@
 //!
 //! Messages from such a *partition* can enter the history long after their IDs were assigned. A
 //! subscriber that has moved past them learns from the record how far back it must read.
+//!
+//! Clients fill gaps from the last 30 s of the history, and only a partition hides older messages from
+//! them. The reply to `history` tells them of it.
 
 use event_listener::Event;
 use hubbub_shared::Timestamp;

@@ -2,6 +2,10 @@
 //!
 //! To add one, implement [`Notifier`] in a new module, and add a row to [`TARGET_TYPES`]. The
 //! methods of [`Target`] say which types have a special property, such as being private.
+//!
+//! A service's own response decides whether a notification has arrived, and its module cites the
+//! source. A target that refuses everything is paused. `tests/snapshot.txt` in this crate's sources
+//! shows what each type of target gets.
 
 mod apprise;
 mod discord;

@@ -6,6 +6,10 @@
 //!
 //! Only *recovery* reads the journal. It saves the messages of a server that has crashed or does not
 //! respond. That server may still flush them itself, so both must skip the messages that have a row.
+//!
+//! Recovery also runs at a start. Recovery, a flush and a publisher's retry may each save a message,
+//! always under its first ID. For that, its idempotency key is saved no later than its row, and all
+//! peers get the key when the message is delivered.
 
 mod entry;
 

@@ -1,4 +1,6 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
+//!
+//! Every connection checks the schema's version, and holds a shared lock that keeps migrations out.
 
 use super::connection::PgConnection;
 use super::privileges;

@@ -3,6 +3,9 @@
 //! Each promotion of a replica starts a PostgreSQL [timeline] with a higher number. A primary on an
 //! older timeline lacks everything that was committed since, including revocations.
 //!
+//! A server learns of a newer timeline from its data directory, from the other database hosts, and from
+//! its peers.
+//!
 //! [timeline]: https://www.postgresql.org/docs/current/continuous-archiving.html#BACKUP-TIMELINES
 
 use crate::Error;

@@ -6,6 +6,10 @@
 //! channel share those pages. `staged_message` has no index by channel, so a commit only appends.
 //! Its rows are merged into `message` in bulk. Until then, readers scan them, and the
 //! channel's counters exclude them. Durable messages are never staged.
+//!
+//! Commits wait for a merge, so nothing is staged while background transactions are small, or while
+//! hundreds of channels change. A transaction that changes a channel's messages with SQL must first
+//! call `flush_channel`, which merges that channel's rows.
 
 use super::SqliteTransaction;
 use super::dialect::ConnectionExt;

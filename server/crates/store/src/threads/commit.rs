@@ -1,4 +1,7 @@
 //! Group commits, and their priority over background work.
+//!
+//! Background work yields to commits after each of its transactions. While synchronous commits are
+//! frequent, those transactions are small.
 
 use super::history_writer::DatabaseWriter;
 use super::{Callback, StoreShared, WriteOp, health};

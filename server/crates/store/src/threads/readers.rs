@@ -2,6 +2,9 @@
 //!
 //! Paging, publishing and the caches wait only for the first pool, which is a single thread. All
 //! reading whose cost depends on what a user asks for is a *scan*, and runs in the second.
+//!
+//! Searches, lists, previews and history are scans. A tenant occupies at most one thread, and a scan
+//! ends when its client stops waiting.
 
 use super::{Pending, Store, history_writer};
 use crate::sql::SqlDialect;

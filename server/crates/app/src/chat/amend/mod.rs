@@ -2,6 +2,9 @@
 //!
 //! Both rewrite the stored message and its copies, and reply once every server has updated its
 //! history cache and notified its subscribers.
+//!
+//! Neither publishes a message. A deleted message becomes a *tombstone*, and its content is zeroed in
+//! SQLite's files.
 
 mod copies;
 pub(crate) mod derived;

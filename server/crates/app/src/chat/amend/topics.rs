@@ -1,4 +1,6 @@
 //! Applies an edit or a deletion to the notifications that private topics store about a message.
+//!
+//! They are found by the headers in which they name their source.
 
 use super::derived::{tombstone, tombstone_headers};
 use crate::context::{OwnedCall, Result, SqlResult};

@@ -3,6 +3,9 @@
 //! The pages that are due are a function of the time, the current coverage and the earlier pages. The
 //! database rejects a page that a destination already has, so [`Pager::advance`] can run at any time
 //! and on any server.
+//!
+//! There is one page per alert, round, step and destination. A *round* is one run of an alert's
+//! escalation. Reopening the alert starts another.
 
 use super::db::{self, Alert, NewDelivery, PageSummary, TIMER_QUEUE};
 use super::{clock, question, reminder, timeline, transition};

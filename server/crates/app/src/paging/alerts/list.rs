@@ -1,7 +1,8 @@
 //! The list of alerts, which is filtered and ranked as a whole, and then cut into pages.
 //!
 //! Access and ownership are not in the database, so SQL cannot rank. Each request scans a few
-//! columns of all candidates, whose number the quotas bound, and loads only the alerts of its page.
+//! columns of all candidates, whose number the quotas bound, and loads only the alerts of its page. The
+//! cursor is a rank, so it outlives its alert.
 
 use super::db::{self, AlertId};
 use super::info::describe;

@@ -3,6 +3,10 @@
 //! An alert changes state only through a message with the `alert` header, in the transaction that
 //! stores that message ([`transition`]). The same transaction creates the notifications that are
 //! due ([`escalation`]), and sets a timer for the next ones ([`timers`]).
+//!
+//! Commands, links, webhooks and timers all publish such a message. It is alone in its batch, so that a
+//! storm queues little work. The hub rewrites it to show the resulting state, and makes it quiet unless
+//! it is news.
 
 mod answers;
 pub(crate) mod ask;

@@ -2,6 +2,9 @@
 //!
 //! One action may stop many alerts, each in its own transaction. They are collected in a timer, which
 //! is debounced, so that everybody gets one notice.
+//!
+//! There are no teams: the people whom a policy can page act as one. An *outsider* is somebody whom an
+//! alert's policy does not name, and whom it has not paged.
 
 use super::db::{self, Alert, AlertId, PageSummary, TIMER_QUEUE};
 use super::escalation::{Pager, reached_ms};

@@ -1,4 +1,7 @@
 //! The changes of an alert and the notes about it. Events are added, and never changed.
+//!
+//! An alert's *timeline* is these events, with its deliveries and skipped recipients. Events are
+//! deleted with their alert, so reports read a separate table of facts.
 
 use super::db::{Alert, AlertId};
 use hubbub_shared::Timestamp;

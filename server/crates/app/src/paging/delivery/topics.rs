@@ -3,6 +3,7 @@
 //! A topic is a contact method. Its name is a secret, and the only credential that an app needs. Its
 //! messages are in a system channel that nobody may read by name, so no wildcard, list or log can
 //! reveal either. A notification is *waiting* from its publication until an app asks for the topic.
+//! HTTP streams map the topic's name to that channel. Publishing there completes the delivery.
 
 use super::db::destinations::{self, DestinationId};
 use super::{DeliveryService, Destination};

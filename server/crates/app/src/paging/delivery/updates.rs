@@ -5,6 +5,9 @@
 //!
 //! ntfy's app on Android never rings for a replacement. So in a private topic, each message that
 //! notifies has its own ID as its key, and the notification before it is removed.
+//!
+//! The messages themselves are stored and delivered like any others. The hub and the chat clients
+//! decide by the same rule whether an update notifies.
 
 use super::db::destinations::DestinationId;
 use super::db::series::{self, Recipient, Series};

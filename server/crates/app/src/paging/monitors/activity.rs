@@ -3,6 +3,9 @@
 //! Readings are judged as they arrive. Like the messages themselves, the results are saved in the
 //! background, for all monitors together. They are saved at once when a verdict changes, and before
 //! a deadline is judged.
+//!
+//! Only the times of readings and the changes of a verdict are saved here. Such a channel has durable
+//! messages only for its alerts, which carry a header that keeps them from MQTT and NATS subscribers.
 
 use super::reading::Reading;
 use super::readings::{Arrival, Readings};

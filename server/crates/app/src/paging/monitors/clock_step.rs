@@ -1,4 +1,7 @@
 //! Keeps the tolerances of monitors when the clock is set.
+//!
+//! The hub checks its liveness stamp for an outage before it judges a monitor's deadline. The stamp
+//! also reveals a clock that was set back, and the monotonic clock tells a step forward from downtime.
 
 use super::db;
 use hubbub_store::{Error, HubLock};

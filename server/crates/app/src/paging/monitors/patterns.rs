@@ -3,7 +3,7 @@
 //! A covered channel has a row in `monitor` like any other: its own monitor's, or one of
 //! [`MonitorSource::Covered`], which is created once a pattern has something to check there. A row
 //! becomes a monitor only through [`PatternMonitors::complete`], so changing a pattern need not
-//! rewrite the rows.
+//! rewrite the rows. It only makes the timers of its devices due.
 
 use super::blind;
 use super::db::{self, MonitorRow};

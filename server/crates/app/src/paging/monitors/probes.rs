@@ -2,6 +2,9 @@
 //!
 //! Each probe belongs to one of the ready servers, by rendezvous hashing (Thaler and Ravishankar,
 //! 1998), so that only those of a lost server move. Each check has a thread of its own.
+//!
+//! A check takes a share of a budget (`hubbub_notify::probe`), and its outcome is saved like a reading.
+//! A check that the hub cannot make is no reading.
 
 use super::checks::{self, JudgedCheck};
 use super::definition::{MonitorDefinition, MonitorSchedule};

@@ -6,6 +6,8 @@
 //! 1. while a cause fails that explains the fault, and has an alert that stands in for it;
 //! 2. after that, until the dependent has had time to report;
 //! 3. for at most [`MAX_WAIT`], until it is known whether its causes are well.
+//!
+//! The timer reads the rows and alerts of the causes, so escalation and delivery know nothing of holds.
 
 use super::cause::Cause;
 use super::hold::{Fault, FaultKind};

@@ -1,7 +1,7 @@
 //! The fact table of reports, whose rows outlast their alerts.
 //!
 //! It has a row for each policy that an alert has followed, and one for each person whom a round of
-//! that alert has reached.
+//! that alert has reached. Each sender has a quota of rows.
 
 use crate::paging::alerts::db::{Alert, AlertId};
 use crate::paging::time::DAY_MS;

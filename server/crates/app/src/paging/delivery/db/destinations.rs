@@ -6,6 +6,9 @@
 //! destination's [`DestinationStatus`] are not.
 //!
 //! The [`HubLock`] that writes take also orders the row locks of concurrent transactions.
+//!
+//! A change also logs the patterns whose alerts it may affect. Only those alerts plan their pages
+//! again.
 
 use crate::paging::alerts;
 use crate::paging::alerts::db::TIMER_QUEUE;

@@ -1,4 +1,7 @@
 //! Claims a destination's due jobs, and checks that each should still be sent.
+//!
+//! The check covers the policy's coverage, silences, quiet hours and the alert's state. A delivery is
+//! sent at least once, by priority, and in order with those about the same alert.
 
 use super::bundle::{self, RESERVED_PRIORITY};
 use super::collapse::Buckets;

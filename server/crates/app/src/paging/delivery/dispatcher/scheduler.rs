@@ -1,7 +1,8 @@
 //! Decides which destinations to claim jobs for, and which claimed jobs to send. Performs no I/O.
 //!
 //! Each send occupies a thread. The threads are partitioned into [`Pool`]s (bulkheads), so
-//! destinations that hang can exhaust only their own pool, and one account only a part of it.
+//! destinations that hang can exhaust only their own pool, and one account only a part of it. Each pool
+//! has a reserve of threads for alerts.
 
 use crate::paging::delivery::db::destinations::DestinationId;
 use std::collections::{BTreeSet, HashMap, VecDeque};
