@@ -8,7 +8,14 @@
 import { DatabaseSync } from "node:sqlite";
 import { setTimeout as sleep } from "node:timers/promises";
 
-/** @typedef {{ event: string, id: string, sequence_id?: string, message: string }} HubEvent */
+/**
+ * @typedef {object} HubEvent
+ * @property {string} event
+ * @property {string} id
+ * @property {string} [sequence_id]
+ * @property {string} message
+ * @property {{ url: string }} [attachment]
+ */
 
 const { HUBBUB_SERVER: SERVER = "127.0.0.1:7411", HUBBUB_TOKEN: TOKEN } = process.env;
 const CHANNEL_URL = new URL(
@@ -63,6 +70,19 @@ async function publish(key, text) {
 }
 
 /**
+ * Returns the text of a message. The hub stores one of more than 32 KiB as a file.
+ * @param {HubEvent} event
+ * @param {AbortSignal} signal
+ */
+async function readText({ message, attachment }, signal) {
+  if (message !== "You received a file" || !attachment) return message;
+  const name = attachment.url.split("/").at(-1);
+  const response = await fetch(new URL(`file/${name}`, CHANNEL_URL), { signal });
+  await checkStatus(response);
+  return response.text();
+}
+
+/**
  * Yields each message after the ID `since`, and reconnects forever.
  * @param {string} since
  * @returns {AsyncGenerator<HubEvent>}
@@ -84,7 +104,7 @@ async function* subscribe(since) {
           /** @type {HubEvent} */
           const event = JSON.parse(line);
           if (event.event === "message") {
-            yield event;
+            yield { ...event, message: await readText(event, silence.signal) };
             since = event.id;
           } else if (["gap", "error"].includes(event.event)) {
             console.error(`${event.event}: ${event.message}`);

@@ -13,7 +13,9 @@ import sys
 import time
 from collections.abc import Iterator
 from http.client import HTTPException
+from typing import Any
 from urllib.error import HTTPError
+from urllib.parse import quote, urljoin
 from urllib.request import Request, urlopen
 
 SERVER = os.environ.get("HUBBUB_SERVER", "127.0.0.1:7411")
@@ -47,6 +49,15 @@ def publish(key: str, text: str) -> None:
             wait_to_retry(error)
 
 
+def read_text(event: dict[str, Any]) -> str:
+    """Returns the text of a message. The hub stores one of more than 32 KiB as a file."""
+    if event["message"] != "You received a file" or "attachment" not in event:
+        return str(event["message"])
+    name = quote(event["attachment"]["url"].rpartition("/")[2])
+    with urlopen(urljoin(CHANNEL_URL, f"file/{name}"), timeout=TIMEOUT_SECONDS) as file:
+        return str(file.read().decode(errors="replace"))
+
+
 def subscribe(since: str) -> Iterator[tuple[str, str, str]]:
     """Yields the ID, key and text of each message after the ID `since`, and reconnects forever."""
     while True:
@@ -57,7 +68,7 @@ def subscribe(since: str) -> Iterator[tuple[str, str, str]]:
                 while (line := stream.readline()).endswith(b"\n"):
                     event = json.loads(line)
                     if event["event"] == "message":
-                        yield event["id"], event.get("sequence_id", event["id"]), event["message"]
+                        yield event["id"], event.get("sequence_id", event["id"]), read_text(event)
                         since = event["id"]
                     elif event["event"] in ("gap", "error"):
                         print(f"{event['event']}: {event['message']}", file=sys.stderr)

@@ -250,6 +250,20 @@ impl Client {
         result.unwrap_or_else(|| Err(Error::timeout("upload", timeout)))
     }
 
+    /// Downloads an attachment that the hub stores. The request goes to the current server, whatever
+    /// host the attachment's URL names. It is not retried.
+    ///
+    /// # Errors
+    /// - [`Error::Rejected`] if the hub has no such file.
+    /// - [`Error::Connect`] or [`Error::Timeout`] if the HTTP request fails.
+    pub async fn download(&self, attachment: &Attachment) -> Result<Vec<u8>, Error> {
+        let addr = self.addr();
+        let timeout = self.command_timeout();
+        let name = attachment.url.rsplit('/').next().unwrap_or_default();
+        let result = rt::timeout(timeout, http::download(&addr, self.options(), name)).await;
+        result.unwrap_or_else(|| Err(Error::timeout("download", timeout)))
+    }
+
     /// Sends an arbitrary command and deserializes its reply.
     ///
     /// `args` must serialize to a JSON object; pass `()` for no arguments. The reply types are in

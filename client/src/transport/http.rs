@@ -1,5 +1,5 @@
-//! A minimal HTTP client for the WebSocket handshake, attachment uploads and pings. Each request uses
-//! its own connection.
+//! A minimal HTTP client for the WebSocket handshake, attachments and pings. Each request uses its own
+//! connection.
 
 use crate::connection::login::LoginSecret;
 use crate::error::Error;
@@ -17,7 +17,7 @@ use std::io::{self, ErrorKind};
 use std::pin::pin;
 use tungstenite::handshake::derive_accept_key;
 
-/// The maximum response size in bytes. The hub's responses are under 2 KiB, but proxies add
+/// The maximum size in bytes of a response that is no file. The hub's are under 2 KiB, but proxies add
 /// headers.
 const MAX_RESPONSE: usize = 64 << 10;
 /// The maximum number of header fields in a response.
@@ -31,7 +31,7 @@ pub(crate) async fn upgrade(stream: &HubStream, addr: &str) -> Result<Vec<u8>, E
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {key}\r\n\r\n",
         authority(addr)
     );
-    let response = exchange(stream, addr, &head, &[]).await?;
+    let response = exchange(stream, addr, &head, &[], MAX_RESPONSE).await?;
     if response.status != 101 {
         return Err(response.into_error(addr));
     }
@@ -76,7 +76,7 @@ pub(crate) async fn upload(
         );
         let stream = dial::connect(addr, &options.servers, &options.tls).await?;
         let addrs = stream.addrs();
-        let response = exchange(&stream, addr, &head, content).await?;
+        let response = exchange(&stream, addr, &head, content, MAX_RESPONSE).await?;
         if response.status == 200 {
             let parsed = serde_json::from_slice::<Uploaded>(&response.body);
             return parsed
@@ -105,6 +105,22 @@ pub(crate) async fn upload(
     }
 }
 
+/// Returns the content of the attachment whose URL ends with `name`, from the server at `addr`.
+pub(crate) async fn download(addr: &str, options: &Options, name: &str) -> Result<Vec<u8>, Error> {
+    let name = String::from_iter(form_urlencoded::byte_serialize(name.as_bytes()));
+    let head = format!(
+        "GET /file/{name} HTTP/1.0\r\nHost: {}\r\n\r\n",
+        authority(addr)
+    );
+    let stream = dial::connect(addr, &options.servers, &options.tls).await?;
+    let response = exchange(&stream, addr, &head, &[], usize::MAX).await?;
+    // Without a length, the end of the body has not been awaited.
+    if response.status == 200 && response.values("Content-Length").next().is_some() {
+        return Ok(response.body);
+    }
+    Err(response.into_error(addr))
+}
+
 /// Posts `text` to `target`, which is the path and the query of a ping URL on the server at `addr`.
 pub(crate) async fn ping(
     addr: &str,
@@ -118,7 +134,7 @@ pub(crate) async fn ping(
         text.len()
     );
     let stream = dial::connect(addr, &options.servers, &options.tls).await?;
-    let response = exchange(&stream, addr, &head, text.as_bytes()).await?;
+    let response = exchange(&stream, addr, &head, text.as_bytes(), MAX_RESPONSE).await?;
     // A login page or a captive portal also responds with 200.
     if matches!(response.status, 200 | 201) && response.body == b"OK" {
         return Ok(());
@@ -241,8 +257,9 @@ async fn exchange(
     addr: &str,
     head: &str,
     body: &[u8],
+    max_response: usize,
 ) -> Result<HttpResponse, Error> {
-    let receive = pin!(read_response(stream));
+    let receive = pin!(read_response(stream, max_response));
     let send = pin!(async {
         stream.write_all(head.as_bytes()).await?;
         stream.write_all(body).await?;
@@ -256,15 +273,15 @@ async fn exchange(
     response.map_err(|source| Error::connect(addr, source))
 }
 
-async fn read_response(mut stream: &HubStream) -> io::Result<HttpResponse> {
-    let mut bytes = vec![0; MAX_RESPONSE];
-    let mut filled = 0;
-    while filled < MAX_RESPONSE {
-        match stream.read(&mut bytes[filled..]).await? {
+async fn read_response(mut stream: &HubStream, max_bytes: usize) -> io::Result<HttpResponse> {
+    let mut chunk = vec![0; MAX_RESPONSE];
+    let mut bytes = Vec::new();
+    while bytes.len() < max_bytes {
+        match stream.read(&mut chunk).await? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
-            length => filled += length,
+            length => bytes.extend_from_slice(&chunk[..length]),
         }
-        if let Some(response) = parse(&bytes[..filled])? {
+        if let Some(response) = parse(&bytes)? {
             return Ok(response);
         }
     }
@@ -288,16 +305,20 @@ fn parse(bytes: &[u8]) -> io::Result<Option<HttpResponse>> {
         let value = String::from_utf8_lossy(field.value);
         (field.name.into(), value.into())
     });
-    let response = HttpResponse {
+    let mut response = HttpResponse {
         status: head.code.unwrap_or_default(),
         fields: fields.collect(),
-        body: bytes[start..].to_vec(),
+        body: Vec::new(),
     };
     let length = response
         .values("Content-Length")
         .next()
         .and_then(|value| value.parse().ok());
-    Ok((response.body.len() >= length.unwrap_or(0)).then_some(response))
+    if bytes.len() - start < length.unwrap_or(0) {
+        return Ok(None);
+    }
+    response.body = bytes[start..].to_vec();
+    Ok(Some(response))
 }
 
 #[cfg(test)]

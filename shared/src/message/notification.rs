@@ -14,6 +14,9 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use url::Url;
 
+/// The text that the hub gives a file without one, like ntfy. The file's name follows, if it has one.
+pub const FILE_PLACEHOLDER: &str = "You received a file";
+
 /// The names of priorities 1 to 5.
 pub const PRIORITIES: [&str; 5] = ["min", "low", "default", "high", "max"];
 

@@ -25,6 +25,18 @@ fn sub(hub: &Hub, args: &[&str]) -> Program {
 }
 
 #[test]
+fn scripts_get_the_whole_of_a_text_that_became_a_file() {
+    let hub = Hub::start();
+    let text = "größer als 32 KiB; ".repeat(20_000);
+    let job = sub(&hub, &["--count=1", "--group=workers", "--exec=wc -c"]);
+    let pipe = sub(&hub, &["--count=2", "--raw"]);
+    hub.http("POST /ops", &[], &text).ok();
+    hub.http("POST /ops", &["Filename: log.txt"], &text).ok();
+    assert_eq!(job.finish().ok().trim(), text.len().to_string());
+    assert!(pipe.finish().ok() == format!("{text}\nYou received a file: log.txt\n"));
+}
+
+#[test]
 fn amendments_are_shown_to_people_but_never_run_scripts() {
     let hub = Hub::start();
     let bob = |args: &[&str]| {

@@ -150,7 +150,7 @@ def expect_all_once(consumer, **variables):
 
 
 def first_run_gets_earlier_orders_and_the_next_continues():
-    publish("early")
+    publish("early", "long" * 10_000)
     consumer = Example("consume")
     expect_all_once(consumer)
     consumer.kill()

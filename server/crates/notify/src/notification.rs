@@ -7,7 +7,7 @@ use hubbub_shared::encoding::terminal;
 use hubbub_shared::encoding::text::pluralize;
 use hubbub_shared::message::alert::DEFAULT_ALERT_PRIORITY;
 use hubbub_shared::message::notification::{
-    Attachment, DEFAULT_PRIORITY, is_url, parse_priority, shorten,
+    Attachment, DEFAULT_PRIORITY, FILE_PLACEHOLDER, is_url, parse_priority, shorten,
 };
 use hubbub_shared::message::{BASE64, Headers, ItemBuf};
 use hubbub_shared::names::{HUB_DISPLAY_NAME, HUB_SENDER, display_name};
@@ -25,9 +25,6 @@ const MAX_BUNDLED_BYTES: usize = 100;
 
 /// The maximum size of the list of tags, in bytes.
 const MAX_TAGS_BYTES: usize = 400;
-
-/// The text that the hub gives a file without one, like ntfy. It may be followed by the name.
-const FILE_PLACEHOLDER: &str = "You received a file";
 
 /// The paths that the hub serves itself, so that the web client cannot use them for a channel.
 const RESERVED_PATHS: [&str; 5] = ["v1", "static", "file", "metrics", "openapi.json"];

@@ -1,10 +1,14 @@
-//! The `--file` and `--filename` options of `hubbub pub` and `hubbub msg`.
+//! The `--file` and `--filename` options of `hubbub pub` and `hubbub msg`, and the texts that `hubbub sub`
+//! gets as files.
 
 use crate::commands::messaging::connection::RetryingConnection;
+use hubbub_client::{Client, Error, Message};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
-use hubbub_shared::message::notification::Attachment;
+use hubbub_shared::encoding::lossy;
+use hubbub_shared::message::notification::{Attachment, FILE_PLACEHOLDER};
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
+use serde_json::value::to_raw_value;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
@@ -52,4 +56,20 @@ pub(crate) async fn upload(
         .await?;
     let _ = client.close().await;
     Ok(attachment)
+}
+
+/// Gives a message its text back, if the hub has stored that as a file because it was long.
+pub(crate) async fn restore_long_text(client: &Client, message: &mut Message) -> Result<(), Error> {
+    if message.data.get().trim_matches('"') != FILE_PLACEHOLDER {
+        return Ok(());
+    }
+    let Some(file) = message.notification().attachment else {
+        return Ok(());
+    };
+    // A file that its sender has linked is elsewhere, and has no type.
+    if (file.media_type.as_ref()).is_some_and(|media_type| media_type.starts_with("text/")) {
+        let content = client.download(&file).await?;
+        message.data = to_raw_value(&lossy::decode(&content)).expect("text serializes to JSON");
+    }
+    Ok(())
 }

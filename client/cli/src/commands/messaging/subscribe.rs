@@ -6,6 +6,7 @@
 //! With both `--group` and `--exec`, messages are *jobs*: the hub redelivers a job unless it is
 //! acknowledged within the ack timeout.
 
+use crate::commands::messaging::attachment::restore_long_text;
 use crate::commands::messaging::checkpoint::{self, Checkpoint};
 use crate::commands::messaging::exec::{self, ShellCommand};
 use crate::commands::messaging::shutdown::{self, Shutdown};
@@ -190,7 +191,7 @@ pub(crate) async fn run(globals: &Globals, mut args: SubArgs) -> Result<(), Fail
         checkpoint,
     };
     match &args.exec {
-        None => print(subscriber, args.count).await?,
+        None => print(subscriber, args.count, &client).await?,
         Some(command) => execute(subscriber, &args, command, &client).await?,
     }
 
@@ -368,9 +369,13 @@ fn event_notice(event: &Event) -> Option<Received> {
     Some(Received::Notice(render::event_text(event)?, json_line))
 }
 
-async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<(), Failure> {
+async fn print(
+    mut subscriber: Subscriber,
+    count: Option<NonZeroU64>,
+    client: &Client,
+) -> Result<(), Failure> {
     let mut out = Output::lock();
-    let result = print_to(&mut out, &mut subscriber, count).await;
+    let result = print_to(&mut out, &mut subscriber, count, client).await;
     flush(&mut out, &mut subscriber)?;
     subscriber.save_checkpoint();
     result
@@ -389,6 +394,7 @@ async fn print_to(
     out: &mut Output,
     subscriber: &mut Subscriber,
     count: Option<NonZeroU64>,
+    client: &Client,
 ) -> Result<(), Failure> {
     let mut remaining = count.map_or(u64::MAX, NonZeroU64::get);
     let mut is_save_due = false;
@@ -431,7 +437,10 @@ async fn print_to(
             }
         };
         match item {
-            Received::Message(message) => {
+            Received::Message(mut message) => {
+                if format == OutputFormat::Raw {
+                    restore_long_text(client, &mut message).await?;
+                }
                 if let Some(checkpoint) = &mut subscriber.checkpoint {
                     if checkpoint.begin(&message).is_none() {
                         continue;
@@ -614,7 +623,7 @@ async fn process_message(
 ) -> bool {
     let label = label(&message);
     if message.delivery.is_none() {
-        return run_command(command, message, format, &label).await;
+        return run_command(command, message, format, client).await;
     }
 
     // While the job was queued here, it may have timed out and gone to another member.
@@ -625,7 +634,7 @@ async fn process_message(
         return false;
     }
 
-    let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
+    let mut running = pin!(run_command(command, message.clone(), format, client).fuse());
     let succeeded = loop {
         futures::select_biased! {
             succeeded = running => break succeeded,
@@ -657,9 +666,19 @@ fn is_hidden_from_scripts(message: &Message) -> bool {
 
 /// Runs the command for a message and returns `true` if it succeeded. A message that is hidden from
 /// scripts succeeds without running the command.
-async fn run_command(command: &str, message: Message, format: OutputFormat, label: &str) -> bool {
+async fn run_command(
+    command: &str,
+    mut message: Message,
+    format: OutputFormat,
+    client: &Client,
+) -> bool {
     if is_hidden_from_scripts(&message) {
         return true;
+    }
+    let label = label(&message);
+    if let Err(error) = restore_long_text(client, &mut message).await {
+        print_notice(&format!("{label}: cannot fetch its text: {error}"));
+        return false;
     }
 
     let data = match format {

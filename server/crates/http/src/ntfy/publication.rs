@@ -11,7 +11,9 @@ use hubbub_app::{DueTime, parse_due};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::{lossy, tree};
 use hubbub_shared::message::alert::{self, AlertState};
-use hubbub_shared::message::notification::{self, Attachment, MAX_TITLE_BYTES, shorten};
+use hubbub_shared::message::notification::{
+    self, Attachment, FILE_PLACEHOLDER, MAX_TITLE_BYTES, shorten,
+};
 use hubbub_shared::message::{BASE64, Headers, actions, update};
 use hubbub_shared::protocol::limits::MAX_ALERT_TEXT_BYTES;
 use serde_json::Value;
@@ -436,8 +438,8 @@ fn build<'a>(draft: &PublishDraft<'_, 'a>) -> Result<Publication<'a>, HttpError>
             shorten(&text, MAX_ALERT_TEXT_BYTES).into_owned().into()
         }
         (Some(text), _) => text.into(),
-        (None, Some("")) => "You received a file".into(),
-        (None, Some(name)) => format!("You received a file: {name}").into(),
+        (None, Some("")) => FILE_PLACEHOLDER.into(),
+        (None, Some(name)) => format!("{FILE_PLACEHOLDER}: {name}").into(),
         // `triggered` is ntfy's default text. An alert without a key is identified by its text, so
         // all of its messages must get the same default.
         (None, None) => alert_state
