@@ -19,6 +19,7 @@ impl Resolver {
             default_channels: self.get(options::DEFAULT_CHANNELS),
             allow_origin: self.get(options::ALLOW_ORIGIN),
             trusted_proxies: self.get(options::TRUSTED_PROXY),
+            is_insecure: self.get(options::INSECURE),
             max_attachment_bytes: self.get(options::FILES),
         }
     }

@@ -95,7 +95,7 @@ fn polls_and_downloads_keep_connection_alive() {
 
     // The second round simulates a proxy.
     let mut socket = hub.socket();
-    for (round, header) in ["Accept: */*", "X-Forwarded-For: 192.0.2.1"]
+    for (round, header) in ["Accept: */*", "X-Forwarded-For: 127.0.0.2"]
         .into_iter()
         .enumerate()
     {

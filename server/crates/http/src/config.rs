@@ -21,6 +21,8 @@ pub struct WebConfig {
     pub allow_origin: Vec<String>,
     /// The networks whose `X-Forwarded-For` header is trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether a hub without accounts also serves the clients that a proxy forwards from other machines.
+    pub is_insecure: bool,
     /// The maximum combined size of all attachments. Zero disables attachments.
     pub max_attachment_bytes: u64,
 }

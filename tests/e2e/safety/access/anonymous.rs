@@ -200,3 +200,15 @@ fn first_account_disables_anonymous_access_on_unconnected_server() {
     add_admin(&alpha);
     assert!(anonymous.line().contains("subscription to ops was revoked"));
 }
+
+#[test]
+fn proxy_does_not_expose_a_hub_without_accounts() {
+    let status = |hub: &Hub, addr: &str| {
+        let forwarded = format!("X-Forwarded-For: {addr}");
+        ["POST /ops", "GET /ops/json?poll=1"].map(|line| hub.http(line, &[&forwarded], "").status)
+    };
+    let hub = Hub::start();
+    assert_eq!(status(&hub, "203.0.113.9"), [403; 2]);
+    assert_eq!(status(&hub, "127.0.0.1"), [200; 2]);
+    assert_eq!(status(&Hub::with(["--insecure"]), "203.0.113.9"), [200; 2]);
+}
