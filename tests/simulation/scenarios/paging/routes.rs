@@ -9,6 +9,7 @@ simulate!(
     alert_stays_ahead_of_the_backlog_of_a_busy_target,
     backlog_of_a_deleted_route_becomes_dead_letters,
     dropped_messages_are_counted,
+    message_outlasts_the_restart_of_a_receiver_behind_a_gateway,
     edited_route_keeps_its_backlog_and_what_is_not_named,
     database_outage_stops_routes_but_not_live_delivery,
     lease_of_a_hanging_send_is_renewed_until_it_times_out,
@@ -123,7 +124,7 @@ fn lease_of_a_hanging_send_is_renewed_until_it_times_out(world: &World) {
 fn dropped_messages_are_counted(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hook = f.webhook("ops", "ci", "");
-    for status in [404, 404, 200] {
+    for status in [400, 400, 200] {
         f.respond(&hook, Response::Status(status));
         f.run("publish ops hello");
         f.wait_until_idle(&hook);
@@ -134,6 +135,18 @@ fn dropped_messages_are_counted(world: &World) {
         (&"ok".into(), &2.into())
     );
     assert!(route["last_dropped_at"].is_string(), "{route}");
+}
+
+fn message_outlasts_the_restart_of_a_receiver_behind_a_gateway(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.webhook("ops", "ci", "");
+    for status in [401, 403, 404] {
+        f.respond(&hook, Response::Status(status));
+        f.run("publish ops hello");
+        let refused = f.next(&hook);
+        f.respond(&hook, Response::OK);
+        assert_eq!(f.next(&hook).id(), refused.id());
+    }
 }
 
 fn edited_route_keeps_its_backlog_and_what_is_not_named(world: &World) {

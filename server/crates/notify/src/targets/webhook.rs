@@ -4,7 +4,7 @@ use super::notifier::{Notifier, Parsed};
 use crate::endpoint::PostUrl;
 use crate::keys::sign_webhook;
 use crate::sender::SendAttempt;
-use crate::{OutboundMessage, SendOutcome};
+use crate::{OutboundMessage, SendOutcome, Verdict};
 use hubbub_shared::clock;
 use hubbub_shared::message::Headers;
 use hubbub_shared::protocol::question::QuestionInfo;
@@ -39,7 +39,12 @@ impl Notifier for Webhook {
             ("webhook-timestamp", &now.to_string()),
             ("webhook-signature", &signature),
         ];
-        Ok(attempt.post(&self.0, &headers, &body)?.outcome())
+        let response = attempt.post(&self.0, &headers, &body)?;
+        Ok(match response.status.as_u16() {
+            // A gateway answers like this while the receiver restarts, or its secret is replaced.
+            401 | 403 | 404 => response.with_verdict(Verdict::Retry(None)),
+            _ => response.outcome(),
+        })
     }
 
     fn masked(&self) -> String {

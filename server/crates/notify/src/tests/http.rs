@@ -17,7 +17,7 @@ fn statuses_are_classified() {
         ("200 OK", Verdict::Accepted),
         ("204 No Content", Verdict::Accepted),
         ("400 Bad Request", Verdict::Rejected),
-        ("404 Not Found", Verdict::Rejected),
+        ("404 Not Found", Verdict::Retry(None)),
         ("408 Request Timeout", Verdict::Retry(None)),
         ("410 Gone", Verdict::Gone),
         ("429 Too Many Requests", after(60)),
