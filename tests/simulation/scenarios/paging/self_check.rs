@@ -19,6 +19,7 @@ simulate!(
     corrupt_schedule_is_reported_and_deleted,
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
+    notice_of_an_outage_is_retried_until_it_is_superseded,
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
     watchdog_is_pinged_only_while_the_hub_can_page,
     watchdog_gets_no_stale_ping_and_its_route_ends_with_the_option,
@@ -348,6 +349,31 @@ fn each_database_outage_is_announced_once(world: &World) {
     f.run("silence $sys.alerts 1h");
     fail_for(DatabaseFault::Down, 20);
     assert_eq!([titles("root"), titles("bob")], [NOTHING; 2]);
+}
+
+fn notice_of_an_outage_is_retried_until_it_is_superseded(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = f.contact("root", "root", "");
+    f.respond(&phone, Response::Status(503));
+    world.set_database_fault(Some(DatabaseFault::Down));
+    world.advance(2 * MINUTE);
+    Receiver.take("root");
+    f.respond(&phone, Response::OK);
+    world.advance(3 * MINUTE);
+    assert_eq!(titles("root"), ["message The hub cannot page"]);
+    world.set_database_fault(None);
+    world.advance(MINUTE);
+    assert_eq!(titles("root"), ["message The hub can page again"]);
+
+    f.respond(&phone, Response::Status(503));
+    world.set_database_fault(Some(DatabaseFault::Down));
+    world.advance(MINUTE);
+    world.set_database_fault(None);
+    world.advance(20 * SECOND);
+    Receiver.take("root");
+    f.respond(&phone, Response::OK);
+    world.advance(3 * MINUTE);
+    assert_eq!(titles("root"), ["message The hub can page again"]);
 }
 
 fn hanging_database_is_an_outage(world: &World) {

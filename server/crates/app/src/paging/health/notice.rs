@@ -1,30 +1,58 @@
-//! The notice that the hub sends to the admins when its database is down.
+//! The notices that the hub sends to the admins when its database is down, and when it is back.
 
 use crate::context::Server;
+use crate::paging::delivery::Destination;
 use crate::paging::oncall::coverage::Coverage;
+use async_channel::Receiver;
 use futures::{StreamExt, stream};
 use hubbub_broker::DeliveryScope;
+use hubbub_net::rt;
 use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
+use std::future::ready;
+use std::iter::repeat_n;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The number of threads that send a notice.
 const NOTICE_CONCURRENCY: usize = 8;
+/// The delays of the first retries, in seconds. The later ones follow each minute, for a day.
+const FIRST_DELAYS_S: [u64; 3] = [5, 15, 30];
 
-/// Makes one attempt to send `message` to each destination of the hub's own alerts, unless they are
-/// silenced. It uses only the caches, so the delays of an escalation do not apply.
-pub(super) async fn send_notice(server: &Server, message: ItemBuf<'static>) {
-    let service = &server.delivery;
-    let table = service.table();
-    let now = clock::timestamp();
-    if table.silenced_until(HUB_ALERTS, now).is_some() {
-        return;
+/// Sends the `notices` in order. The fault that has cut off the database may also affect their
+/// destinations, so each notice is retried until the next one supersedes it.
+pub(super) async fn send_notices(server: Arc<Server>, notices: Receiver<ItemBuf<'static>>) {
+    let mut next = None;
+    loop {
+        let received = match next.take() {
+            Some(received) => received,
+            None => notices.recv().await,
+        };
+        let Ok(message) = received else {
+            return;
+        };
+
+        let notice = compose(message);
+        let mut failed = attempt(&server, &notice, recipients(&server)).await;
+        for delay_s in FIRST_DELAYS_S.into_iter().chain(repeat_n(60, 24 * 60)) {
+            if failed.is_empty() {
+                break;
+            }
+            let retry_at = clock::now() + Duration::from_secs(delay_s);
+            next = rt::timeout_at(retry_at, notices.recv()).await;
+            if next.is_some() {
+                break;
+            }
+            failed = attempt(&server, &notice, failed).await;
+        }
     }
-    let notified = Coverage::new(&table, &service.access).notified(HUB_ALERTS, 5, now);
-    let targets = Vec::from_iter(notified.iter().filter_map(|it| table.get(it.id).cloned()));
+}
 
-    let notice = OutboundMessage {
+fn compose(message: ItemBuf<'static>) -> OutboundMessage {
+    let now = clock::timestamp();
+    OutboundMessage {
         id: format!("notice_{}", now.unix_ms()),
         message_id: None,
         channel: Some(HUB_ALERTS.to_owned()),
@@ -34,15 +62,39 @@ pub(super) async fn send_notice(server: &Server, message: ItemBuf<'static>) {
         kind: OutboundKind::Message,
         more: 0,
         hops: 1,
-    };
-    let attempts = stream::iter(targets).for_each_concurrent(NOTICE_CONCURRENCY, |destination| {
-        let sent = server.send_notification(destination.clone(), notice.clone(), DeliveryScope::Transient);
-        async move {
-            let outcome = sent.await;
-            if outcome.verdict != Verdict::Accepted {
-                log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
-            }
+    }
+}
+
+/// Returns the destinations of the hub's own alerts, unless those are silenced. It uses only the
+/// caches, so the delays of an escalation do not apply.
+fn recipients(server: &Server) -> Vec<Arc<Destination>> {
+    let service = &server.delivery;
+    let table = service.table();
+    let now = clock::timestamp();
+    if table.silenced_until(HUB_ALERTS, now).is_some() {
+        return Vec::new();
+    }
+    let notified = Coverage::new(&table, &service.access).notified(HUB_ALERTS, 5, now);
+    let destinations = notified.iter().filter_map(|target| table.get(target.id));
+    destinations.cloned().collect()
+}
+
+/// Sends a notice once to each of the `destinations`. Returns those whose failure may be temporary.
+async fn attempt(
+    server: &Server,
+    notice: &OutboundMessage,
+    destinations: Vec<Arc<Destination>>,
+) -> Vec<Arc<Destination>> {
+    let send = |destination: Arc<Destination>| async move {
+        let scope = DeliveryScope::Transient;
+        let sent = server.send_notification(destination.clone(), notice.clone(), scope);
+        let outcome = sent.await;
+        if outcome.verdict != Verdict::Accepted {
+            log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
         }
-    });
-    attempts.await;
+        matches!(outcome.verdict, Verdict::Retry(_)).then_some(destination)
+    };
+    let attempts = stream::iter(destinations).map(send);
+    let failures = attempts.buffer_unordered(NOTICE_CONCURRENCY);
+    failures.filter_map(ready).collect().await
 }

@@ -4,7 +4,7 @@
 //! can page. It writes nothing while nothing changes. If several checks in a row fail or hang, the
 //! server notifies the admins without the database.
 
-use super::notice::send_notice;
+use super::notice::send_notices;
 use super::problems::{Inspection, REDUNDANCY_KEY};
 use super::status::{self, PagingHealth};
 use super::watchdog::{self, Watchdog, WatchdogUrl};
@@ -276,12 +276,7 @@ struct OutageDetector {
 impl OutageDetector {
     fn new(server: Arc<Server>) -> OutageDetector {
         let (notices, pending) = async_channel::unbounded();
-        let sender = server.clone();
-        rt::spawn(async move {
-            while let Ok(notice) = pending.recv().await {
-                send_notice(&sender, notice).await;
-            }
-        });
+        rt::spawn(send_notices(server.clone(), pending));
         OutageDetector {
             server,
             is_down: false,
