@@ -166,7 +166,7 @@ pub const TEAM_HISTORY_BYTES: u64 = 256 << 20;
 /// Maximum number of changes to display names and private channels that an account may make per day
 /// on each server (`too-many`). Each one re-authorizes all clients. Admins are exempt.
 pub const MAX_PEOPLE_CHANGES_PER_DAY: u64 = 1_000;
-/// How long a work queue is retained while it has no members.
+/// How long a work queue is retained while it has neither members nor jobs.
 pub const CONSUMER_GROUP_TTL: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum total size of a group's dead letters (jobs that are no longer retried). The oldest are
 /// deleted first. Dead letters are retained for [`CONSUMER_GROUP_TTL`] unless a `--keep` retention

@@ -12,7 +12,7 @@ simulate!(
     group_created_with_since_receives_history_first,
     oldest_jobs_over_quota_become_dead_letters,
     killing_server_expires_only_its_own_leases,
-    group_expires_30_days_after_its_last_member_leaves,
+    only_an_empty_group_expires_30_days_after_its_last_member_leaves,
 );
 
 const JOIN: &str = "subscribe jobs group=workers ack=on";
@@ -37,6 +37,10 @@ fn settle_next(member: &mut Client, command: &str) -> Event {
 
 fn list_groups(client: &mut Client) -> Value {
     client.call("groups").json()["groups"].clone()
+}
+
+fn hub_alerts(client: &mut Client) -> Value {
+    client.call("alerts $sys.alerts").json()["alerts"].clone()
 }
 
 /// Returns the number of jobs, waiting or in flight, in the hub's only group.
@@ -240,7 +244,7 @@ fn killing_server_expires_only_its_own_leases(world: &World) {
     ack(&mut survivor, &slow_job);
 }
 
-fn group_expires_30_days_after_its_last_member_leaves(world: &World) {
+fn only_an_empty_group_expires_30_days_after_its_last_member_leaves(world: &World) {
     // Expiry runs on a timer in memory, which fires once per call.
     let pass_days = |days| (0..days).for_each(|_| world.fast_forward(DAY));
     let hub = world.hub().start();
@@ -251,7 +255,19 @@ fn group_expires_30_days_after_its_last_member_leaves(world: &World) {
     operator.call("publish jobs resize").ok();
 
     pass_days(29);
-    assert_eq!(job_count(&mut operator), 1);
+    assert_eq!(hub_alerts(&mut operator), json!([]));
     pass_days(3);
+    assert_eq!(job_count(&mut operator), 1);
+    let title = &hub_alerts(&mut operator)[0]["title"];
+    assert_eq!(title, "Jobs wait for a worker");
+
+    worker.call(JOIN).ok();
+    settle_next(&mut worker, "ack");
+    pass_days(1);
+    worker.call("unsubscribe jobs").ok();
+    pass_days(28);
+    assert_eq!(job_count(&mut operator), 0);
+    assert_eq!(hub_alerts(&mut operator), json!([]));
+    pass_days(4);
     assert_eq!(list_groups(&mut operator), json!([]));
 }

@@ -168,19 +168,30 @@ pub(crate) fn touch(sql: &mut dyn Sql, groups: &[QueueId]) -> Result<(), Error> 
     sql.execute(update, &[&groups]).map(drop)
 }
 
-/// Deletes and returns the groups that have been unused for `lifetime`. Also resets the dead letter
-/// quotas whose accounting period began more than `lifetime` ago.
+/// Deletes and returns the groups without jobs that have been unused for `lifetime`. Also resets the
+/// dead letter quotas whose accounting period began more than `lifetime` ago.
 pub(crate) fn expire(sql: &mut dyn HubLock, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
     let reset = "DELETE FROM dead_letter_usage WHERE since_ms < now_ms() - $1";
     sql.execute(reset, &[&lifetime])?;
 
     let select = "SELECT queue, name, pattern, owner FROM consumer_group
-        WHERE name IS NOT NULL AND used_ms < now_ms() - $1 FOR UPDATE";
+        WHERE name IS NOT NULL AND used_ms < now_ms() - $1
+            AND NOT EXISTS (SELECT 1 FROM job WHERE job.queue = consumer_group.queue)
+        FOR UPDATE";
     let expired: Vec<GroupRow> = sql.query(select, &[&lifetime])?;
     for group in &expired {
         delete(sql, group.queue)?;
     }
     Ok(expired)
+}
+
+/// Returns the groups that have jobs, and have been unused for `lifetime`.
+pub(crate) fn abandoned(sql: &mut dyn Sql, lifetime: Duration) -> Result<Vec<GroupRow>, Error> {
+    let select = "SELECT queue, name, pattern, owner FROM consumer_group
+        WHERE name IS NOT NULL AND used_ms < now_ms() - $1
+            AND EXISTS (SELECT 1 FROM job WHERE job.queue = consumer_group.queue)
+        ORDER BY queue";
+    sql.query(select, &[&lifetime])
 }
 
 /// Returns the number of waiting jobs and the number of leased jobs in a group. The cost is linear

@@ -23,6 +23,7 @@ use crate::paging::oncall::forecast::{Forecast, Observations};
 use crate::paging::oncall::policy::Policy;
 use crate::paging::time::{DAY_MS, Zone, certificate_notice};
 use crate::publish::submission::PublishFuture;
+use crate::queues;
 use crate::schedules::scheduler::Rejection;
 use futures::FutureExt;
 use hubbub_auth::digest;
@@ -35,7 +36,7 @@ use hubbub_shared::message::alert::{self as header, AlertState, DEFAULT_ALERT_PR
 use hubbub_shared::message::notification::{DEFAULT_PRIORITY, URGENT_PRIORITY};
 use hubbub_shared::names::{HUB_ALERTS, HUB_DISPLAY_NAME, display_name, fold_case, quote};
 use hubbub_shared::protocol::limits::{
-    MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
+    CONSUMER_GROUP_TTL, MAX_ALERT_MEMBERS, MAX_ALERTS, RESERVED_ALERTS_PER_PRIORITY,
 };
 use hubbub_shared::protocol::oncall::{CoverageProblem, Impact, Obstacle};
 use hubbub_store::{DiskSpace, Sql};
@@ -173,6 +174,7 @@ impl Inspection<'_> {
             exhausted_quotas(sql)?,
             unmonitored_devices(sql)?,
             self.unchecked_probes(),
+            self.abandoned_queues(sql)?,
             self.failing_watchdog(sql)?,
             self.low_disk(unresolved),
             self.low_file_space(sql)?,
@@ -246,6 +248,24 @@ impl Inspection<'_> {
         }
         let start = gap.from.unwrap_or(self.now);
         Consequence::of_gap(start.ms_since(self.now))
+    }
+
+    fn abandoned_queues(&self, sql: &mut dyn Sql) -> SqlResult<Option<Problem>> {
+        let mut lines = Vec::new();
+        let mut members = Vec::new();
+        for group in queues::db::abandoned(sql, CONSUMER_GROUP_TTL)? {
+            let channel = self.server.public_name(&group.pattern);
+            lines.push(format!("{} on {channel}", group.name));
+            members.push(Affected::new(&group.queue.to_string(), Consequence::Minor));
+        }
+        Ok(Problem::group(
+            "abandoned-queues",
+            "Jobs wait for a worker",
+            "These work queues have jobs, but have had no worker for 30 days:",
+            "Start a worker, or delete a queue and its jobs with `hubbub groups --delete`.",
+            &lines,
+            members,
+        ))
     }
 
     /// Names a destination without its address, because the hub's alerts may be routed to outsiders.
