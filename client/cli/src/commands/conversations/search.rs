@@ -23,7 +23,7 @@ Examples:
   hubbub search lunch --channel @bob --from bob
   hubbub search --json --limit 1000 panic | jq -r .channel
 
-Searches the text, title and file name of the messages that you may read, ignoring case. Prints the \
+Searches the text, title, tags and file name of the messages that you may read, ignoring case. Prints the \
 newest match first, with its ID. With --json, prints one message per line. Like grep, exits with 1 \
 if nothing matches.")]
 pub(crate) struct SearchArgs {
