@@ -1,5 +1,6 @@
 //! The global command-line options, and the methods that use them to connect and log in to a hub.
 
+use crate::credentials::SavedLogin;
 use crate::exit::Failure;
 use crate::local_servers::{self, LiveServer};
 use crate::operator::ServerId;
@@ -147,7 +148,10 @@ impl Globals {
         let options = configure(self.options(on_disconnect)?);
         loop {
             match options.clone().connect().await {
-                Ok(client) => return Ok(client),
+                Ok(client) => {
+                    self.remember_cluster(&client);
+                    return Ok(client);
+                }
                 Err(error) if known_servers::prompt_for_trust(&error, &self.server)? => {}
                 Err(error) => return Err(self.connect_failure(error)),
             }
@@ -216,27 +220,52 @@ impl Globals {
     }
 
     /// Returns the addresses to try. Unless the user has chosen a server, the default address is
-    /// followed by those of the other servers of its hub on this machine.
+    /// followed by those of the other servers of its hub: those that the saved login knows, and those
+    /// on this machine.
     fn addresses_with_fallbacks(&self) -> Vec<String> {
         let mut addresses = self.addresses(None);
-        if self.is_server_explicit || !self.has_address(DEFAULT_CLIENT_ADDR) {
+        if self.is_server_explicit {
             return addresses;
         }
 
-        for addr in local_servers::default_hub_addresses(&self.runtime_dir()) {
-            if addr.port() != DEFAULT_CLIENT_PORT {
-                addresses.push(addr.to_string());
+        let login = self.saved_login().ok().flatten();
+        let mut fallbacks = login.map(|login| login.cluster).unwrap_or_default();
+        if self.has_address(DEFAULT_CLIENT_ADDR) {
+            let local = local_servers::default_hub_addresses(&self.runtime_dir());
+            fallbacks.extend(local.iter().map(ToString::to_string));
+        }
+        for addr in fallbacks {
+            if !self.has_address(&addr) && !addresses.contains(&addr) {
+                addresses.push(addr);
             }
         }
         addresses
     }
 
-    /// Returns the `--token` value, or else the token saved for this server.
+    /// Saves the addresses of the hub's servers with the login, so that later commands can fail over.
+    pub fn remember_cluster(&self, client: &Client) {
+        let cluster = cluster_addresses(client);
+        if let Ok(Some(login)) = self.saved_login()
+            && login.cluster != cluster
+        {
+            credentials::set_cluster(&login.token, &cluster);
+        }
+    }
+
+    fn saved_login(&self) -> Result<Option<SavedLogin>, Failure> {
+        credentials::find(&with_default_ports(&self.server))
+    }
+
+    /// Returns the `--token` value, or else the token saved for this server or another of its hub.
     fn login_token(&self) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(self.token.clone());
         }
-        Ok(credentials::find(&with_default_ports(&self.server))?.map(|login| login.token))
+        let login = match self.saved_login()? {
+            None => credentials::find_in_cluster(&with_default_ports(&self.server))?,
+            login => login,
+        };
+        Ok(login.map(|login| login.token))
     }
 
     /// If `failure` is a permission error, appends advice such as how to log in. Returns other
@@ -402,6 +431,24 @@ impl Globals {
         let addrs = client.socket_addrs();
         addrs.map_or(Ok(None), |addrs| self.discovered_token(addrs))
     }
+}
+
+/// Returns the sorted addresses of the hub's servers, or none if it has only one.
+pub fn cluster_addresses(client: &Client) -> Vec<String> {
+    let mut addresses = client.server_info().servers;
+    // From another machine or through a tunnel, local addresses lead to a different program, which must
+    // not get the token.
+    let is_local = |addr: &str| link::is_loopback(&link::base_url(addr));
+    let peer = client.socket_addrs().map(|(_, peer)| peer.to_string());
+    let is_peer = |addr: &String| Some(addr.trim_start_matches("tls://")) == peer.as_deref();
+    if !addresses.iter().any(|addr| is_local(addr) && is_peer(addr)) {
+        addresses.retain(|addr| !is_local(addr));
+    }
+    if addresses.len() < 2 {
+        return Vec::new();
+    }
+    addresses.sort_unstable();
+    addresses
 }
 
 async fn log_in_with_operator_token(

@@ -25,6 +25,9 @@ pub struct SavedLogin {
     /// the user has supplied it, and may also use it elsewhere.
     #[serde(default)]
     pub from_password: bool,
+    /// The addresses of the hub's servers at the last connection, if it has several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster: Vec<String>,
 }
 
 /// Saved logins by server address.
@@ -38,14 +41,29 @@ fn key(server: &str) -> &str {
 
 /// Returns the first login saved for any of the comma-separated `servers`.
 pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
+    let mut logins = load()?;
+    let mut servers = servers.split(',');
+    Ok(servers.find_map(|server| logins.remove(key(server))))
+}
+
+/// Returns a login whose [cluster](SavedLogin::cluster) includes any of the comma-separated `servers`.
+pub(crate) fn find_in_cluster(servers: &str) -> Result<Option<SavedLogin>, Failure> {
+    let is_named = |addr: &String| servers.split(',').any(|server| key(server) == addr);
+    let mut logins = load()?.into_values();
+    Ok(logins.find(|login| login.cluster.iter().any(is_named)))
+}
+
+/// Sets the [cluster](SavedLogin::cluster) of the logins with this `token`. If that fails, the earlier
+/// addresses remain.
+pub(crate) fn set_cluster(token: &str, cluster: &[String]) {
     let Some(dir) = config_dir() else {
-        return Ok(None);
+        return;
     };
-    let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
-    Ok(servers
-        .split(',')
-        .find_map(|server| logins.get(key(server)))
-        .cloned())
+    let _ = modify(&dir, |logins| {
+        for login in logins.values_mut().filter(|login| login.token == token) {
+            login.cluster = cluster.to_vec();
+        }
+    });
 }
 
 /// Saves `login` for each of the comma-separated `servers`. If `login` is `None`, removes their
@@ -83,6 +101,13 @@ fn file_error(action: &str, dir: &Path, error: &io::Error) -> Failure {
     ))
 }
 
+fn load() -> Result<Logins, Failure> {
+    let Some(dir) = config_dir() else {
+        return Ok(Logins::new());
+    };
+    read(&dir).map_err(|error| file_error("read", &dir, &error))
+}
+
 fn read(dir: &Path) -> io::Result<Logins> {
     match std::fs::read(dir.join(LOGINS_FILE)) {
         Ok(text) => Ok(serde_json::from_slice(&text)?),
@@ -92,19 +117,25 @@ fn read(dir: &Path) -> io::Result<Logins> {
 }
 
 fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<()> {
+    modify(dir, |logins| {
+        for server in servers.split(',') {
+            if let Some(login) = login {
+                logins.insert(key(server).to_owned(), login.clone());
+            } else {
+                logins.remove(key(server));
+            }
+        }
+    })
+}
+
+fn modify(dir: &Path, change: impl FnOnce(&mut Logins)) -> io::Result<()> {
     create_private_dir(dir)?;
     // The lock prevents concurrent updates from overwriting each other.
     let lock = open_private(&dir.join("logins.lock"))?;
     flock(&lock, FlockOperation::LockExclusive)?;
 
     let mut logins = read(dir)?;
-    for server in servers.split(',') {
-        if let Some(login) = login {
-            logins.insert(key(server).to_owned(), login.clone());
-        } else {
-            logins.remove(key(server));
-        }
-    }
+    change(&mut logins);
     replace_synced(&dir.join(LOGINS_FILE), &serde_json::to_vec_pretty(&logins)?)
 }
 
@@ -123,6 +154,7 @@ mod tests {
             account: "ann".into(),
             token: "tk_1".into(),
             from_password: true,
+            cluster: Vec::new(),
         };
         update(&dir, "a:1,b:1", Some(&ann)).unwrap();
         update(&dir, "c:1", Some(&ann)).unwrap();

@@ -2,7 +2,9 @@
 
 use crate::cli::{EXIT_NO_CONNECTION, EXIT_REJECTED, EXIT_USAGE};
 use hubbub_tests::process::program::hubbub_command;
-use hubbub_tests::{Encoding, Finished, Hub, Program, Terminal, hub, isolated_command, wait};
+use hubbub_tests::{
+    Cluster, Encoding, Finished, Hub, Program, Terminal, hub, isolated_command, wait,
+};
 use std::io::Write;
 use std::path::Path;
 
@@ -222,6 +224,31 @@ fn offline_message_is_not_consumed_by_one_shot_commands() {
     let mut bob = hub.client(Encoding::Text);
     bob.call(&format!("login bob {PASSWORD}")).ok();
     assert!(bob.line().ends_with("> call me"));
+}
+
+#[test]
+fn saved_login_works_on_every_server_of_its_hub() {
+    let mut cluster = Cluster::joined(2);
+    let home = tempfile::tempdir().unwrap();
+    let add = ["account", "add", "ann", "--admin"];
+    run_as_operator(cluster.hub(0), &add, PASSWORD).ok();
+    let without_server = |args: &[&str], input: &str| {
+        let mut command = hubbub_command();
+        command.env("XDG_CONFIG_HOME", home.path().join("config"));
+        command.args(["--timeout", "60s"]).args(args);
+        let mut program = Program::start(command);
+        program.feed(input);
+        program.finish()
+    };
+    let first = cluster.hub(0).addr().to_string();
+    without_server(&["login", &first], &format!("ann\n{PASSWORD}\n")).ok();
+
+    cluster.kill(0);
+    let chosen = run_as_user(home.path(), cluster.hub(1), &["whois"], "");
+    for output in [without_server(&["whois"], ""), chosen] {
+        assert!(output.ok().contains("account:      ann"), "{output:?}");
+    }
+    without_server(&["--server", &first, "whois"], "").failed(EXIT_NO_CONNECTION);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::cli::EXIT_USAGE;
 use hubbub_tests::process::program::{Finished, hubbub_command};
 use hubbub_tests::terminal::Terminal;
-use hubbub_tests::{Hub, Program, hub, wait};
+use hubbub_tests::{Cluster, Hub, Program, hub, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 use std::process::Command;
@@ -382,4 +382,22 @@ fn command_does_not_wait_for_the_hub() {
     machine.hub.process().resume();
     assert_eq!(program.finish().stderr, "");
     assert_eq!(machine.reports("ops").last().unwrap(), "1 succeeded");
+}
+
+#[test]
+fn result_reaches_another_server_if_the_first_dies_during_the_run() {
+    let mut cluster = Cluster::joined(2);
+    let home = tempfile::tempdir().unwrap();
+    let mut reader = cluster.hub(1).operator();
+    reader.call("subscribe builds").ok();
+    let first = cluster.hub(0).addr().to_string();
+    let line = "$hubbub run builds -- sh -c 'read line; echo broken; exit 3'";
+    let mut run = Program::start(shell(&home, &first, line));
+    reader.event();
+
+    cluster.kill(0);
+    run.feed("go\n");
+    assert_eq!(run.finish().code, Some(3));
+    let history = cluster.hub(1).operator().call("history builds");
+    assert!(history.json()["messages"].to_string().contains("broken"));
 }

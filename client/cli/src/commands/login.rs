@@ -161,6 +161,7 @@ pub(crate) async fn save_login(
             token,
             account,
             from_password: false,
+            cluster: Vec::new(),
         },
         // If an earlier password login saved a token that is still valid, keep that token.
         // Replacing it would revoke it, and log out the other programs that use it.
@@ -175,9 +176,11 @@ pub(crate) async fn save_login(
             token: create_machine_token(&client, &account).await?,
             account,
             from_password: true,
+            cluster: Vec::new(),
         },
     };
     credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
+    globals.remember_cluster(&client);
 
     let server = client.server_info().server;
     let _ = client.close().await;

@@ -69,6 +69,7 @@ impl RetryingConnection {
             let error = match options.clone().connect().await {
                 Ok(client) => {
                     status.clear();
+                    globals.remember_cluster(&client);
                     let events = client.events();
                     return Ok(RetryingConnection {
                         client,

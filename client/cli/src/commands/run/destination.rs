@@ -4,7 +4,7 @@ use super::report::{Outcome, Report};
 use crate::channel_args;
 use hubbub_client::reply::{LookupReply, PublishedReply};
 use hubbub_client::{Client, Error, Options};
-use hubbub_console::connect::Globals;
+use hubbub_console::connect::{Globals, cluster_addresses};
 use hubbub_console::exit::Failure;
 use hubbub_shared::message::alert::{HEARTBEAT, KEY, RUN_ID};
 use hubbub_shared::message::run::RUN;
@@ -84,6 +84,11 @@ impl Connection {
                 publish(client, name, report, later).await
             }
         }
+    }
+
+    /// Returns the [`cluster_addresses`], if the hub has been reached.
+    pub(super) fn cluster(&self) -> Option<Vec<String>> {
+        self.client.as_ref().map(cluster_addresses)
     }
 
     pub(super) async fn close(self) {

@@ -11,6 +11,7 @@ use hubbub_console::exit::Failure;
 use hubbub_console::output::{print_error, print_notice};
 use hubbub_shared::clock;
 use hubbub_shared::encoding::escape::escape_text;
+use std::cell::RefCell;
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -38,6 +39,7 @@ impl Reporter {
         let courier = Courier {
             globals,
             spool: spool.clone(),
+            cluster: RefCell::default(),
         };
         std::thread::spawn(move || courier.run(&start, &result, &events));
         Reporter {
@@ -58,6 +60,8 @@ impl Reporter {
 struct Courier {
     globals: Globals,
     spool: Spool,
+    /// The servers that the hub had at the start. The one that took the start may fail before the result.
+    cluster: RefCell<Vec<String>>,
 }
 
 impl Courier {
@@ -102,17 +106,26 @@ impl Courier {
 
     fn connection(&self) -> Result<Connection, Failure> {
         // The timeout of the options is that of all attempts together.
-        let globals = Globals {
+        let mut globals = Globals {
             timeout: None,
             ..self.globals.clone()
         };
+        for addr in self.cluster.borrow().iter() {
+            if !globals.has_address(addr) {
+                globals.server += &format!(",{addr}");
+            }
+        }
         Ok(Connection::new(globals.options(OnDisconnect::Exit)?))
     }
 
     /// Makes one attempt to send the start. A refusal is left for the result to show.
     fn announce(&self, start: &Report) -> Result<(), Failure> {
         let mut connection = self.connection()?;
-        match async_io::block_on(connection.send(start, Later::default())) {
+        let sent = async_io::block_on(connection.send(start, Later::default()));
+        if let Some(cluster) = connection.cluster() {
+            self.cluster.replace(cluster);
+        }
+        match sent {
             Err(error) if !is_final(&error) => return Err(error.into()),
             _ => async_io::block_on(connection.close()),
         }
