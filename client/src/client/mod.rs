@@ -315,7 +315,11 @@ impl Client {
             )));
         }
 
-        let line = CommandLine::with_args(op, &args)?;
+        let mut line = CommandLine::with_args(op, &args)?;
+        let has_key = || serde_json::to_value(&args).is_ok_and(|args| args.get("once").is_some());
+        if known_op == Some(Op::Msg) && !has_key() {
+            line = self.with_idempotency_key(line);
+        }
         let mut timeout = self.command_timeout();
         if known_op.is_some_and(|op| waits_for_target(op, &args)) {
             timeout = timeout.max(TARGET_TIMEOUT);

@@ -331,6 +331,20 @@ fn in_flight_publishes_are_resent_in_order() {
 }
 
 #[test]
+fn direct_message_of_a_generic_command_is_resent() {
+    run(async {
+        let hub = Hub::start("alpha");
+        let client = options(hub.addr()).connect().await.unwrap();
+        let _bob = connect(&hub, "bob").await;
+        for _ in 0..10 {
+            hub.drop_connection("alice");
+            let sent = client.command("msg", json!({"to": "bob", "data": "hi"}));
+            let _: serde_json::Value = sent.await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn name_conflict_on_reconnect_emits_rename_notice() {
     run(async {
         let hub = Hub::start("alpha");
