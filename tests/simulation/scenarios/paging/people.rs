@@ -1,7 +1,7 @@
 //! What reaches a person besides pages, and the conditions of routes.
 
 use crate::fixture::{Fixture, NOTHING, device, summary, text};
-use hubbub_simulation::{HOUR, MINUTE, Receiver, World, simulate, wait};
+use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate, wait};
 use hubbub_tests::environment::receiver::Response;
 use hubbub_tests::{Client, Encoding};
 use serde_json::json;
@@ -10,6 +10,7 @@ simulate!(
     person_receives_each_message_once,
     flood_does_not_hide_urgent_messages_of_other_channels,
     notification_level_selects_chat_for_all_devices_but_never_pages,
+    burst_notifies_only_if_it_stays_unread,
     conditions_select_messages_and_alerts,
     device_ends_with_its_login_but_not_with_its_expiry,
 );
@@ -115,6 +116,33 @@ fn notification_level_selects_chat_for_all_devices_but_never_pages(world: &World
     ann.call("conversation remove ops").ok();
     f.run("alert open ops priority=5 major");
     assert_eq!(f.sent(&devices[0]), [page]);
+}
+
+fn burst_notifies_only_if_it_stays_unread(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let phone = f.contact("ann", "phone", "");
+    ann.call("conversation add ops notify=all").ok();
+    // A client that follows these changes counts as open.
+    let changes = ann.call("conversations").json()["changes"].clone();
+    ann.call_json(json!({"op": "subscribe", "channel": changes}))
+        .ok();
+
+    for is_reading in [true, false] {
+        for _ in 0..12 {
+            for _ in 0..8 {
+                f.run("publish ops chat");
+            }
+            world.advance(SECOND);
+            if is_reading {
+                ann.call("read ops").ok();
+            }
+        }
+        world.advance(MINUTE);
+        let requests = Receiver.take(&phone.path);
+        let counts = (requests.iter()).map(|sent| 1 + sent.json()["more"].as_u64().unwrap_or(0));
+        assert_eq!(counts.sum::<u64>(), if is_reading { 0 } else { 96 });
+    }
 }
 
 fn conditions_select_messages_and_alerts(world: &World) {

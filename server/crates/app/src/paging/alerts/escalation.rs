@@ -805,6 +805,7 @@ impl<'a> Pager<'a> {
                     .map(|question| question.info.clone()),
             }),
             more: 0,
+            span: None,
         }
         .encode(Some(&alert.channel), item);
 

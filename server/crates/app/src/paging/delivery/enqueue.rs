@@ -166,6 +166,7 @@ pub(crate) fn enqueue_messages(
                 notification_id: job::message_job_key(envelope.id),
                 subject,
                 more: 0,
+                span: None,
             };
             let mut item = fit(item, destination);
             if destination.target.private_topic().is_some() && has_key(&headers) {
@@ -223,6 +224,7 @@ pub(crate) fn enqueue_direct(
             notification_id: message.notification_id.clone(),
             subject: JobSubject::Direct,
             more: 0,
+            span: None,
         };
         // If somebody else has added the contact method, they may control its target, so it gets no
         // confidential text.

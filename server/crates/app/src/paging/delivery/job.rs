@@ -38,6 +38,17 @@ pub(crate) struct DeliveryJob {
     pub subject: JobSubject,
     /// The number of other messages that were collapsed into this one.
     pub more: u64,
+    /// Set if there are such messages, and all are in this one's channel.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub span: Option<Span>,
+}
+
+/// The messages of one channel that a delivery stands for.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Span {
+    /// When the first was queued.
+    pub since: Timestamp,
+    pub last: MessageId,
 }
 
 /// The subject of a delivery.
@@ -76,6 +87,16 @@ pub(crate) struct AlertNotice {
 }
 
 impl DeliveryJob {
+    /// Returns the messages that this delivery, the payload of `job`, stands for. Returns `None` if they
+    /// are in several channels.
+    pub(crate) fn span(&self, job: &Job) -> Option<Span> {
+        let own = Span {
+            since: job.created_at,
+            last: self.message.id,
+        };
+        if self.more == 0 { Some(own) } else { self.span }
+    }
+
     /// Creates the delivery of a notification that the hub generates at `at`. No channel has its
     /// message.
     pub(crate) fn from_hub(notification_id: String, subject: JobSubject, at: Timestamp) -> Self {
@@ -84,6 +105,7 @@ impl DeliveryJob {
             notification_id,
             subject,
             more: 0,
+            span: None,
         }
     }
 

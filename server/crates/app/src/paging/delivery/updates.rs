@@ -191,6 +191,7 @@ impl<'a> Change<'a> {
                 notification_id: id,
                 subject: JobSubject::Update(recipient.notification),
                 more: 0,
+                span: None,
             },
             item,
             obsolete: recipient.update,

@@ -311,14 +311,14 @@ fn check_conversation(
     delivery: &DeliveryJob,
     priority: u8,
 ) -> Result<Decision, Error> {
-    // A collapsed notification also stands for messages of other conversations.
     let is_chat = delivery
         .alert()
         .is_none_or(|notice| notice.is_forwarded && notice.reason.is_page());
-    let is_single_message = is_chat && delivery.more == 0;
-    let (Some(person), Some(channel), true) =
-        (destination.person(), &job.channel, is_single_message)
-    else {
+    let (Some(person), Some(channel), true) = (destination.person(), &job.channel, is_chat) else {
+        return Ok(Decision::Send);
+    };
+    // A collapsed notification may also stand for messages of other conversations.
+    let Some(span) = delivery.span(job) else {
         return Ok(Decision::Send);
     };
     let access = &recorder.service.access;
@@ -341,13 +341,19 @@ fn check_conversation(
         }
         _ => levels.any(|level| level == NotifyLevel::All),
     };
-    if !is_wanted || containing.iter().any(|any| any.read >= delivery.message.id) {
+    let read = containing
+        .iter()
+        .map(|conversation| conversation.read)
+        .max();
+    if !is_wanted || read >= Some(span.last) {
         return Ok(Decision::Cancel(None));
     }
-    if containing.is_empty() {
+    let Some(read) = read else {
         return Ok(Decision::Send);
-    }
-    let remaining_ms = READ_GRACE_MS - recorder.now.ms_since(job.created_at);
+    };
+    // Somebody who keeps up with a burst has no message that has been unread for long.
+    let unread_since = span.since.max(read.timestamp());
+    let remaining_ms = READ_GRACE_MS - recorder.now.ms_since(unread_since);
     if (1..=READ_GRACE_MS).contains(&remaining_ms) && recorder.service.is_present(person) {
         let remaining = Duration::from_millis(remaining_ms as u64);
         return Ok(Decision::Postpone(remaining));

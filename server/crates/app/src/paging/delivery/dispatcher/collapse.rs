@@ -5,7 +5,7 @@
 //! swallow another. A fifth paces silent updates, which wait instead of being collapsed.
 
 use crate::paging::delivery::db::destinations::DestinationId;
-use crate::paging::delivery::job::{DeliveryJob, JobSubject, priority};
+use crate::paging::delivery::job::{DeliveryJob, JobSubject, Span, priority};
 use hubbub_shared::Timestamp;
 use hubbub_shared::message::notification::URGENT_PRIORITY;
 use hubbub_shared::token_bucket::{Rate, TokenBucket};
@@ -113,9 +113,11 @@ fn merge(
     jobs.sort_by_cached_key(|(job, _)| {
         envelope::decode::<DeliveryJob>(job).map_or(0, |(_, message)| priority(&message.headers))
     });
+    let span = common_span(&jobs);
     let Some((newest, mut delivery)) = jobs.pop() else {
         return Ok(());
     };
+    delivery.span = span;
     delivery.more += jobs.iter().map(|(_, other)| other.more + 1).sum::<u64>();
     let leases: Vec<_> = jobs.iter().map(|(job, _)| job.lease).collect();
     queue::ack(sql, &leases)?;
@@ -124,4 +126,19 @@ fn merge(
     let mut job = delivery.encode(newest.channel.as_deref(), message.item());
     job.due_at = Some(due_at);
     queue::enqueue(sql, destination, &[job.to_row()])
+}
+
+/// Returns the span of all `jobs`, if their messages are in one channel.
+fn common_span(jobs: &[(&Job, DeliveryJob)]) -> Option<Span> {
+    let (first, delivery) = jobs.first()?;
+    let mut common = delivery.span(first)?;
+    for (job, delivery) in jobs {
+        if job.channel != first.channel {
+            return None;
+        }
+        let span = delivery.span(job)?;
+        common.since = common.since.min(span.since);
+        common.last = common.last.max(span.last);
+    }
+    Some(common)
 }
