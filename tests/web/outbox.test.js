@@ -176,3 +176,34 @@ test("a message is sent although the browser's storage is full", async () => {
   };
   assert.equal((await openTab().send("large")).status, "sent");
 });
+
+test("a message that was deleted or edited before its reply arrived is not sent again", async () => {
+  const tombstone = { data: "", headers: { "deleted-by": "bob" } };
+  const edit = (headers) => ({ data: "new", headers: { ...headers, edited: "2026-05-01" } });
+  for (const [fields, amend, status] of [
+    [{}, () => tombstone, "unknown"],
+    [{}, edit, "sent"],
+    [{ headers: undefined }, edit, "unknown"],
+  ]) {
+    hub = new Hub();
+    const tab = openTab();
+    const { outcome } = await stall(() => tab.send("secret", { channel: "#ops", ...fields }));
+    Object.assign(hub.messages[0], amend(hub.messages[0].headers));
+    tab.connect();
+    assert.deepEqual([(await outcome).status, hub.attempts], [status, 1]);
+  }
+});
+
+test("an earlier tombstone, or somebody else's, does not hold back a lost message", async () => {
+  const tab = openTab();
+  await tab.send("typo");
+  await tab.send("spam");
+  for (const stored of hub.messages) stored.headers = { "deleted-by": "ann" };
+  hub.messages[1].from = "bob";
+  hub.refusal = failure("disconnected");
+  const outcome = tab.send("lost", { channel: "#ops", after: hub.messages[0].id });
+  await wait(180);
+  hub.refusal = undefined;
+  tab.connect();
+  assert.deepEqual([(await outcome).status, hub.texts.at(-1)], ["sent", "lost"]);
+});

@@ -199,10 +199,18 @@ export class Outbox {
     const key = headers?.[KEY_HEADER];
     const { name } = this.#context.user();
     /** @param {StoredMessage} stored */
+    const isCandidate = ({ from, id }) => from === name && id > (previousId ?? "");
+    /** @param {StoredMessage} stored */
     const isSame = (stored) =>
-      key
-        ? stored.headers?.[KEY_HEADER] === key
-        : stored.from === name && stored.data === data && stored.id > (previousId ?? "");
+      key ? stored.headers?.[KEY_HEADER] === key : isCandidate(stored) && stored.data === data;
+    /**
+     * Whether a message has lost what would identify it: a deletion removes the key, and an edit
+     * the text.
+     * @param {StoredMessage} stored
+     */
+    const isUnrecognizable = ({ headers = {} }) =>
+      "deleted-by" in headers || (!key && "edited" in headers);
+    let mayHaveArrived = false;
 
     // This device's clock may be ahead of the hub's.
     const sentId = idAt(new Date(at - HISTORY_MARGIN_MS).toISOString());
@@ -215,9 +223,10 @@ export class Outbox {
       const stored = page.messages.find(isSame);
       if (stored) return { status: "sent", id: stored.id, channel: stored.channel };
       if (page.expired || page.missing?.length) return UNKNOWN;
+      mayHaveArrived ||= page.messages.filter(isCandidate).some(isUnrecognizable);
       after = page.until;
     }
-    return null;
+    return mayHaveArrived ? UNKNOWN : null;
   }
 
   /** @param {Entry} entry */
