@@ -10,6 +10,7 @@ simulate!(
     overdue_schedules_are_published_in_order_after_crash,
     another_server_lists_and_cancels_schedule,
     schedule_keys_are_scoped_to_account_and_channel,
+    schedule_of_a_person_is_hidden_from_other_readers,
     ban_deletes_schedules_permanently,
     schedule_follows_the_wall_clock,
     schedule_is_published_once_whichever_commit_fails,
@@ -144,6 +145,28 @@ fn schedule_keys_are_scoped_to_account_and_channel(world: &World) {
     wait::until("the schedule to be deleted", || {
         (list_schedules(&mut bob, "data") == ["other channel"]).then_some(())
     });
+}
+
+fn schedule_of_a_person_is_hidden_from_other_readers(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let mut ann = f.account("ann", "role=member");
+    let mut bob = f.account("bob", "role=member");
+    let mut program = f.account("backup", "can=write=ops");
+    ann.call("schedule ops 1h surprise").ok();
+    program.call("schedule ops 2h overdue").ok();
+
+    let texts = |client: &mut Client| {
+        let list = client.call("schedules").json()["schedules"].clone();
+        Vec::from_iter(
+            list.as_array()
+                .unwrap()
+                .iter()
+                .map(|row| row["data"].clone()),
+        )
+    };
+    assert_eq!(texts(&mut bob), ["overdue"]);
+    assert_eq!(texts(&mut ann), ["surprise", "overdue"]);
+    assert_eq!(texts(&mut f.operator), ["surprise", "overdue"]);
 }
 
 fn ban_deletes_schedules_permanently(world: &World) {

@@ -172,7 +172,14 @@ pub(super) async fn schedules(call: Arc<OwnedCall>) -> Result<Reply> {
             && visibility.includes(SubjectKind::Channel, channel)
     };
     let capacity = call.client.outbox.reply_capacity();
-    let list = list(&call.server, channel, filter, capacity, call.tenant());
+    let list = list(
+        &call.server,
+        &call.caller,
+        channel,
+        filter,
+        capacity,
+        call.tenant(),
+    );
     call.wait(list).await?.map(Reply::Schedules)
 }
 
@@ -195,7 +202,7 @@ pub async fn list_scheduled(
         patterns.iter().any(is_match) && access.may(login.as_deref(), Permission::Read, channel)
     };
     let capacity = client.outbox.reply_capacity() / 2;
-    list(server, channel, filter, capacity, client.tenant()).await
+    list(server, caller, channel, filter, capacity, client.tenant()).await
 }
 
 /// Returns the channel that `patterns` name, if they can match no other.
@@ -211,6 +218,7 @@ fn only_channel(patterns: &[Pattern]) -> Option<String> {
 /// the filter, if that is known.
 async fn list(
     server: &Server,
+    caller: &Caller,
     channel: Option<String>,
     filter: impl Fn(&str) -> bool + Clone + Send + 'static,
     mut capacity: usize,
@@ -227,8 +235,9 @@ async fn list(
         let read = server
             .schedules
             .page(after, channel.clone(), filter.clone(), max_bytes, tenant);
-        let (page, next) = read.await?;
+        let (mut page, next) = read.await?;
         cursor = next;
+        page.retain(|schedule| may_see(server, caller, &schedule.value.sender));
         for row in page.into_iter().filter_map(|it| to_row(it, server)) {
             // The fixed-size fields of a row take about 300 bytes.
             let bytes = 300 + row.channel.len() + row.data.get().len() + row.headers.byte_len();
@@ -247,6 +256,17 @@ async fn list(
         .sort_by(|a, b| (&a.at, a.id).cmp(&(&b.at, b.id)));
     list.schedules.dedup_by_key(|row| row.id);
     Ok(list)
+}
+
+/// Returns `true` if a reader of its channel may see a schedule of `sender`. Until it is due, a person's
+/// message is a draft, which only they and the admins see.
+fn may_see(server: &Server, caller: &Caller, sender: &ScheduleSender) -> bool {
+    let ScheduleSender::Principal(Principal::Account(author, ..)) = sender else {
+        return true;
+    };
+    caller.principal().has_account_name(&author.name)
+        || server.is_program(&author.name)
+        || server.access.is_admin(caller.login.as_deref())
 }
 
 fn to_row(schedule: Schedule, server: &Server) -> Option<ScheduleInfo> {
