@@ -15,6 +15,7 @@ const APP: Connect<'_> = Connect {
     keep_alive_s: 0,
     properties: &[],
     will: None,
+    is_will_retained: false,
     token: "",
 };
 

@@ -25,6 +25,7 @@ const APP: Connect<'_> = Connect {
     keep_alive_s: 0,
     properties: &[],
     will: None,
+    is_will_retained: false,
     token: "",
 };
 /// A second persistent session, which the tests disconnect so that messages are queued for it.

@@ -46,7 +46,7 @@ pub use interop::encoded_words::decode_words;
 pub use paging::alerts::links::{AckLink, LinkedAlert};
 pub use paging::delivery::topics::PrivateTopic;
 pub use paging::monitors::pings::{MAX_PING_BYTES, PingSignal};
-pub use paging::monitors::wills::{MonitoredWills, WillStore};
+pub use paging::monitors::wills::{StoredWills, WillStore};
 pub use paging::oncall::calendar::CalendarFeed;
 pub use publish::database_watcher::watch_database;
 pub use publish::effects::EffectContext;

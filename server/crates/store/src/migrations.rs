@@ -101,6 +101,11 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         postgres: include_str!("../schema/120.postgres.sql"),
     },
+    Migration {
+        common: include_str!("../schema/121.sql"),
+        sqlite: "",
+        postgres: "",
+    },
 ];
 
 /// The tables that [`crate::copy()`] copies row by row. Each referenced table comes before the

@@ -34,6 +34,7 @@ pub struct Connect<'a> {
     pub properties: &'a [u8],
     /// The will's topic and its delay in seconds.
     pub will: Option<(&'a str, u8)>,
+    pub is_will_retained: bool,
     /// The access token, sent as the password.
     pub token: &'a str,
 }
@@ -46,8 +47,11 @@ impl Connect<'_> {
 
     /// Sends `CONNECT` on an existing connection and waits for `CONNACK`.
     pub fn connect_on(self, socket: Socket) -> Mqtt {
-        // The Password, Clean Start and Will flags.
-        let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
+        // The Password, Will Retain, Clean Start and Will flags.
+        let flags = 0x40
+            | u8::from(self.is_will_retained) << 5
+            | u8::from(self.expiry_s == 0) << 1
+            | u8::from(self.will.is_some()) << 2;
         // Protocol version, flags, keep-alive, property length, and Session Expiry Interval (0x11).
         let variable_header = [
             5,

@@ -9,6 +9,7 @@ simulate!(
     device_that_does_not_move_to_another_server_is_down,
     device_may_return_without_its_will_or_within_its_keep_alive,
     stored_will_follows_its_connection_at_once,
+    retained_will_is_published_if_its_device_does_not_return_after_a_crash,
 );
 
 /// Connects a device whose will is not `online`. It stays connected while the result lives.
@@ -102,4 +103,39 @@ fn stored_will_follows_its_connection_at_once(world: &World) {
     }
     let expected = ["plug.a should-be-online", "plug.b should-be-online"];
     assert_eq!(f.unresolved(), expected);
+}
+
+fn retained_will_is_published_if_its_device_does_not_return_after_a_crash(world: &World) {
+    let connect = |hub: &Hub, topic: &'static str| {
+        let device = Connect {
+            id: topic,
+            will: Some((topic, 0)),
+            is_will_retained: true,
+            ..Connect::default()
+        };
+        let mut device = device.connect_on(hub.socket());
+        device.publish(topic, "online", true);
+        device
+    };
+    let mut f = Fixture::start(world.hub());
+    f.run(r#"monitor add plug/watched expect="== online""#);
+    let topics = ["plug/brief", "plug/dead", "plug/returns", "plug/watched"];
+    let _devices = topics.map(|topic| connect(&f.hub, topic));
+    let leaving = connect(&f.hub, "plug/left");
+    world.advance(75 * SECOND);
+    leaving.disconnect();
+    world.advance(SECOND);
+    f.hub.kill();
+
+    f = Fixture::start(world.hub());
+    world.advance(MINUTE);
+    let _returned = connect(&f.hub, "plug/returns");
+    connect(&f.hub, "plug/brief").disconnect();
+    world.advance(5 * MINUTE);
+    let retained = f.run("retained plug.*")["retained"].clone();
+    let rows = retained.as_array().unwrap().iter();
+    let gone = rows.filter(|row| row["data"] == "gone");
+    let gone = Vec::from_iter(gone.map(|row| &row["channel"]));
+    assert_eq!(gone, ["plug.dead", "plug.watched"]);
+    assert_eq!(f.unresolved(), ["plug.watched should-be-online"]);
 }

@@ -31,6 +31,7 @@ const MQTT_SESSION: Connect<'_> = Connect {
     keep_alive_s: 0,
     properties: &[],
     will: None,
+    is_will_retained: false,
     token: TOKEN,
 };
 /// The messages in `builds`. Each text is also its message's idempotency key.

@@ -233,6 +233,8 @@ impl Handshake {
             delay_s: will.properties.number(WILL_DELAY).unwrap_or(0),
             expiry_s: will.properties.number(MESSAGE_EXPIRY),
             keep_alive_s,
+            retained_since: will.retain.then(clock::now),
+            job: None,
         }))
     }
 }

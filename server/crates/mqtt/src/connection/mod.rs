@@ -282,7 +282,9 @@ impl ActiveConnection {
         state.expiry_s = expiry_s;
         // A normal disconnect discards the will.
         if let Some(will) = state.will.take_if(|_| code == SUCCESS) {
-            self.mqtt.will_store.touch(&will.channel);
+            self.mqtt
+                .will_store
+                .touch(&will.channel, will.job.is_some());
         }
         self.is_closing = true;
         Ok(())

@@ -17,18 +17,18 @@ mod dispatch;
 pub(crate) mod hold;
 pub(crate) mod index;
 mod lease;
-mod monitored_wills;
 pub(crate) mod packet_ids;
 pub(crate) mod record;
 mod redelivery;
 mod relay;
+mod stored_wills;
 mod sync;
 mod timers;
 
 use self::buffer::WriteBuffer;
 use self::index::{SESSION_BYTES, SessionIndex, StoredSession};
-use self::monitored_wills::InterruptedWill;
 use self::record::{PendingWill, SessionKey, Will};
+use self::stored_wills::InterruptedWill;
 use super::queue::QueueEntry;
 use super::quota;
 use super::retained::RetainedStore;
@@ -305,7 +305,7 @@ impl Mqtt {
         if let Some(will) = opened.will {
             let channel = will.channel.clone();
             session.state.lock().will = Some(will);
-            self.will_store.touch(&channel);
+            self.will_store.touch(&channel, false);
         }
         session.load_stored(opened.backlog, opened.position, turn);
         session.register_filters(turn);

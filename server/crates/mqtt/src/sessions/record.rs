@@ -14,6 +14,8 @@ use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
 
 /// Identifies a session by a hash of its account and client ID. Including the account prevents one
 /// account from taking over another's session.
@@ -54,6 +56,12 @@ pub(crate) struct Will {
     /// The keep-alive interval of the will's connection, in seconds. It is not stored.
     #[serde(skip)]
     pub keep_alive_s: u16,
+    /// Since when the will's connection has existed, if the will is retained. It is not stored.
+    #[serde(skip)]
+    pub retained_since: Option<Instant>,
+    /// The serialized [`PendingWill`], once the will must outlive its server.
+    #[serde(skip)]
+    pub job: Option<Arc<str>>,
 }
 
 /// The will of a closed connection, with the client identity needed to authorize it.

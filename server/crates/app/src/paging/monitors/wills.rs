@@ -1,14 +1,16 @@
-//! Judges the wills of MQTT clients that do not return after their server has stopped or crashed.
+//! Acts on the wills of MQTT clients that do not return after their server has stopped or crashed.
 //!
 //! A will lives in its connection. A crash loses it, and one that a stopping server publishes says
 //! nothing about the device. A device that dies while the hub is down, as in a power cut, would thus
-//! stay `online` for good. Each server therefore stores the wills that monitors would judge.
+//! stay `online` for good. Each server therefore stores the wills that monitors would judge, and the
+//! retained ones, which are published later (MQTT 5.0 §3.1.2.5).
 
 use super::db;
 use super::reading::Reading;
 use super::readings::{Arrival, Readings};
 use super::record;
 use crate::context::{Result, Server, SqlResult};
+use crate::mqtt::db::sessions::WILLS;
 use crate::paging::delivery::Wakeups;
 use async_lock::Mutex;
 use event_listener::Event;
@@ -17,6 +19,7 @@ use hubbub_net::rt;
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
 use hubbub_shared::{Timestamp, clock};
+use hubbub_store::queue::{self, NewJob};
 use hubbub_store::{HubLock, SqlExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,26 +36,36 @@ const RECONNECT_TIME: Duration = Duration::from_secs(300);
 struct Will {
     payload: String,
     wait_ms: i64,
+    job: Option<Arc<str>>,
 }
 
 /// Wills by their channel.
 type Wills = BTreeMap<String, Will>;
 
-/// The wills of a server's clients that monitors would judge.
-pub struct MonitoredWills<'a> {
+/// The wills of a server's clients that must outlive it.
+pub struct StoredWills<'a> {
     server: &'a Server,
     wills: Wills,
 }
 
-impl MonitoredWills<'_> {
-    /// Adds the will of a client, if a monitor has conditions on its channel. Once its server has
-    /// gone, the client gets at least `wait` to return.
-    pub fn add(&mut self, channel: &str, payload: Payload<'_>, wait: Duration) {
-        if payload.len() <= MAX_SHORT_TEXT_BYTES && is_judged(self.server, channel) {
+impl StoredWills<'_> {
+    /// Adds the will of a client, if a monitor has conditions on its channel, or it has a `job` for the
+    /// queue [`WILLS`]. Once its server has gone, the client gets at least `wait` to return.
+    pub fn add(
+        &mut self,
+        channel: &str,
+        payload: Payload<'_>,
+        wait: Duration,
+        job: Option<Arc<str>>,
+    ) {
+        if payload.len() <= MAX_SHORT_TEXT_BYTES
+            && (job.is_some() || is_judged(self.server, channel))
+        {
             let will = Will {
                 // PostgreSQL cannot store a NUL.
                 payload: Reading::published(payload).text().replace('\0', ""),
                 wait_ms: wait.as_millis() as i64,
+                job,
             };
             self.wills.insert(channel.to_owned(), will);
         }
@@ -82,21 +95,20 @@ impl WillStore {
     }
 
     /// Has the wills saved soon, because one for `channel` has come or gone.
-    pub fn touch(&self, channel: &str) {
-        if is_judged(&self.server, channel) {
+    pub fn touch(&self, channel: &str, has_job: bool) {
+        if has_job || is_judged(&self.server, channel) {
             self.changed.notify(1);
         }
     }
 
     /// Replaces the stored wills with those that `collect` adds. Fails with `storage`.
-    pub async fn save(&self, collect: impl FnOnce(&mut MonitoredWills<'_>)) -> Result<()> {
+    pub async fn save(&self, collect: impl FnOnce(&mut StoredWills<'_>)) -> Result<()> {
         let server = &*self.server;
-        // A hub that has never had a monitor need not look at its connections.
-        if server.effects.monitors.etag() == 0 || server.is_drill() {
+        if server.is_drill() || !server.has_shared_database() {
             return Ok(());
         }
         let mut stored = self.stored.lock().await;
-        let mut current = MonitoredWills {
+        let mut current = StoredWills {
             server,
             wills: Wills::new(),
         };
@@ -110,7 +122,7 @@ impl WillStore {
 
     /// Saves whenever a will or a monitor changes, and judges the wills that a server has left
     /// behind, until the server drains.
-    pub async fn run(&self, collect: impl Fn(&mut MonitoredWills<'_>)) {
+    pub async fn run(&self, collect: impl Fn(&mut StoredWills<'_>)) {
         let server = &self.server;
         let mut orphans = Orphans::new();
         let mut next_search = clock::now();
@@ -120,10 +132,11 @@ impl WillStore {
             let is_saved = self.save(&collect).await.is_ok();
             if clock::now() >= next_search {
                 orphans.search(server, is_saved).await;
-                next_search = clock::now() + ORPHAN_INTERVAL;
+                next_search = rt::next_tick(ORPHAN_INTERVAL);
             }
-            rt::sleep(SAVE_PAUSE).await;
+            let pause_end = clock::now() + SAVE_PAUSE;
             rt::timeout_at(next_search, changed).await;
+            rt::sleep(pause_end.saturating_duration_since(clock::now())).await;
         }
     }
 }
@@ -147,7 +160,7 @@ impl Orphans {
 
     /// Judges the orphans that are due. `is_saved` tells whether this server's own wills are stored.
     async fn search(&mut self, server: &Server, is_saved: bool) {
-        if server.effects.monitors.etag() == 0 || server.is_drill() {
+        if server.is_drill() || !server.has_shared_database() {
             return;
         }
         let last_peers = std::mem::replace(&mut self.peers, linked_peers(server));
@@ -182,19 +195,23 @@ async fn write_changes(server: &Server, old: &Wills, new: &Wills) -> Result<()> 
         let sql = sql.lock_hub()?;
         let delete = "DELETE FROM monitor_will WHERE peer = $1 AND channel = ANY($2)";
         sql.execute(delete, &[&peer, &gone])?;
-        let upsert = "INSERT INTO monitor_will (channel, peer, payload, wait_ms)
-            VALUES ($1, $2, $3, $4) ON CONFLICT (channel)
-            DO UPDATE SET peer = $2, payload = $3, wait_ms = $4, orphaned_ms = NULL";
+        let upsert = "INSERT INTO monitor_will (channel, peer, payload, wait_ms, job)
+            VALUES ($1, $2, $3, $4, $5) ON CONFLICT (channel)
+            DO UPDATE SET peer = $2, payload = $3, wait_ms = $4, job = $5, orphaned_ms = NULL";
         for (channel, will) in &changed {
-            sql.execute(upsert, &[channel, &peer, &will.payload, &will.wait_ms])?;
+            let job = will.job.as_deref();
+            sql.send(
+                upsert,
+                &[channel, &peer, &will.payload, &will.wait_ms, &job],
+            )?;
         }
         Ok(())
     });
     write.await
 }
 
-/// Notes the wills of the servers that are not `linked`. If it `may_judge`, also judges and deletes
-/// those that are due. Returns `true` if any remain. Fails with `storage`.
+/// Notes the wills of the servers that are not `linked`. If it `may_judge`, also publishes or judges
+/// those that are due, and deletes them. Returns `true` if any remain. Fails with `storage`.
 async fn handle_orphans(server: &Server, linked: Vec<String>, may_judge: bool) -> Result<bool> {
     let cache = server.effects.monitors.clone();
     let delivery = server.delivery.clone();
@@ -204,7 +221,18 @@ async fn handle_orphans(server: &Server, linked: Vec<String>, may_judge: bool) -
         let mut wakeups = Wakeups::default();
         if has_orphans && may_judge {
             let mut by_channel = BTreeMap::<String, Readings>::new();
-            for (channel, payload) in take_due_orphans(sql)? {
+            for (channel, payload, job) in take_due_orphans(sql)? {
+                // Monitors judge a published will like any other.
+                if let Some(metadata) = &job {
+                    let wills = queue::open(sql, WILLS)?;
+                    let job = NewJob {
+                        metadata,
+                        ..NewJob::default()
+                    };
+                    queue::enqueue(sql, wills, &[job])?;
+                    wakeups.add_queue(WILLS);
+                    continue;
+                }
                 let definitions = cache.get(&channel);
                 let conditions = definitions.conditions(&channel);
                 let readings = by_channel.entry(channel.clone()).or_default();
@@ -234,18 +262,23 @@ fn mark_orphans(sql: &mut dyn HubLock, linked: &[String]) -> SqlResult<bool> {
     sql.query_one(select, &[])
 }
 
-/// Deletes the orphans that are due. Returns the channels and the payloads of those whose device has
-/// not reported since, as one does that connects only briefly.
-fn take_due_orphans(sql: &mut dyn HubLock) -> SqlResult<Vec<(String, String)>> {
+/// Deletes the orphans that are due. Returns the channel, the payload and the job of those whose device
+/// has not reported since, as one does that connects only briefly.
+fn take_due_orphans(sql: &mut dyn HubLock) -> SqlResult<Vec<(String, String, Option<String>)>> {
     // A server that is only cut off from this one still renews its entry in `peer`.
     let delete = "DELETE FROM monitor_will WHERE orphaned_ms + wait_ms <= now_ms()
             AND peer NOT IN (SELECT id FROM peer WHERE renewed_ms > now_ms() - 60000)
-        RETURNING channel, payload, orphaned_ms";
+        RETURNING channel, payload, job, orphaned_ms";
+    let orphans: Vec<(String, String, Option<String>, Timestamp)> = sql.query(delete, &[])?;
     let mut due = Vec::new();
-    for (channel, payload, orphaned_at) in sql.query::<(String, String, Timestamp)>(delete, &[])? {
+    for (channel, payload, job, orphaned_at) in orphans {
         let reported_at = db::find(sql, &channel)?.and_then(|row| row.state.success_at);
-        if reported_at < Some(orphaned_at) {
-            due.push((channel, payload));
+        let select = "SELECT updated_ms FROM mqtt_retained WHERE channel = $1";
+        let retained_at = sql.query_opt(select, &[&channel])?;
+        // Without a job, the retained message may be the will itself, from a stopping server.
+        let replaced_at = job.as_ref().and(retained_at);
+        if reported_at.max(replaced_at) < Some(orphaned_at) {
+            due.push((channel, payload, job));
         }
     }
     Ok(due)

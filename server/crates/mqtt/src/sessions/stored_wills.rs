@@ -3,9 +3,14 @@
 use super::Mqtt;
 use super::record::Will;
 use crate::session::LiveSession;
-use hubbub_app::MonitoredWills;
+use hubbub_app::StoredWills;
+use hubbub_shared::clock;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// How long a connection lasts before its retained will is stored. A device that connects for each
+/// reading thus causes no writes.
+const MIN_STORED_AGE: Duration = Duration::from_secs(60);
 
 /// The will of a connection that has ended while the server drains. That says nothing about the
 /// device, so the will stays stored until the device returns.
@@ -34,22 +39,33 @@ impl Mqtt {
         let will = state.will.take()?;
         if self.server.broker.is_draining() {
             interrupted.push(InterruptedWill {
-                will: (*will).clone(),
+                // The server publishes it now.
+                will: Will {
+                    job: None,
+                    ..(*will).clone()
+                },
                 expiry_s: state.expiry_s,
             });
         } else {
-            self.will_store.touch(&will.channel);
+            self.will_store.touch(&will.channel, will.job.is_some());
         }
         Some(will)
     }
 
-    fn collect_wills(&self, wills: &mut MonitoredWills<'_>) {
+    fn collect_wills(&self, wills: &mut StoredWills<'_>) {
         let connected: Vec<_> = self.connected.lock().values().cloned().collect();
         for session in connected {
-            let state = session.state.lock();
-            if let Some(will) = &state.will {
-                add(wills, will, state.expiry_s);
+            let mut state = session.state.lock();
+            let expiry_s = state.expiry_s;
+            let Some(will) = &mut state.will else {
+                continue;
+            };
+            let age = will.retained_since.map(clock::since);
+            if will.job.is_none() && age >= Some(MIN_STORED_AGE) {
+                let json = serde_json::to_string(&session.pending_will(will.clone()));
+                will.job = Some(json.expect("a will serializes to JSON").into());
             }
+            add(wills, will, expiry_s);
         }
         for interrupted in self.interrupted_wills.lock().iter() {
             add(wills, &interrupted.will, interrupted.expiry_s);
@@ -57,9 +73,14 @@ impl Mqtt {
     }
 }
 
-fn add(wills: &mut MonitoredWills<'_>, will: &Will, expiry_s: u32) {
+fn add(wills: &mut StoredWills<'_>, will: &Will, expiry_s: u32) {
     // A client may notice only at its next ping that the server has gone.
     let wait_s = u64::from(will.keep_alive_s) * 3 / 2 + u64::from(will.delay_s.min(expiry_s));
     let wait = Duration::from_secs(wait_s);
-    wills.add(&will.channel, will.message.payload.get(), wait);
+    wills.add(
+        &will.channel,
+        will.message.payload.get(),
+        wait,
+        will.job.clone(),
+    );
 }
