@@ -32,7 +32,7 @@ impl Scenario {
 }
 
 /// The most that a job may cost at ten times the usual size.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Limit {
     /// A multiple of its cost at the usual size.
     Growth(f64),

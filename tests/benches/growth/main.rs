@@ -46,7 +46,7 @@ struct Options {
     /// Multiply the numbers of stored messages and of channels by this factor.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=50))]
     scale: u8,
-    /// Replace the table in a Markdown file, such as docs/internals/growth.md.
+    /// Write the jobs that have a target of their own, or fail, to the table in a Markdown file.
     #[arg(long, value_name = "PATH")]
     markdown: Option<PathBuf>,
     /// Passed by `cargo bench`.

@@ -1,6 +1,6 @@
 //! Checks the costs against their limits, and formats them as a Markdown table.
 
-use crate::job::{Limit, Row, Scenario, Unit};
+use crate::job::{FLAT, LINEAR, Limit, Row, Scenario, Unit};
 use anyhow::{Context, Result};
 use hubbub_tests::Backend;
 use std::path::Path;
@@ -22,6 +22,8 @@ pub(crate) struct Costs {
 pub(crate) struct Table {
     backends: Vec<Backend>,
     lines: Vec<Vec<String>>,
+    /// The lines of the jobs that have a target of their own or exceed their limit, with their headings.
+    notable: Vec<Vec<String>>,
     failures: Vec<String>,
 }
 
@@ -30,6 +32,7 @@ impl Table {
         Table {
             backends,
             lines: Vec::new(),
+            notable: Vec::new(),
             failures: Vec::new(),
         }
     }
@@ -37,9 +40,11 @@ impl Table {
     /// Adds the rows of a scenario. `costs` has a list for each store, in the order of `rows`.
     pub(crate) fn add(&mut self, scenario: &Scenario, rows: &[&Row], costs: &[Vec<Costs>]) {
         let heading = format!("**{} {}**", with_commas(scenario.usual), scenario.name);
-        self.lines.push(vec![heading]);
+        self.lines.push(vec![heading.clone()]);
+        let mut heading = Some(vec![heading]);
 
         for (index, row) in rows.iter().enumerate() {
+            let earlier_failures = self.failures.len();
             let limit = match row.limit {
                 Limit::Growth(factor) => format!("{factor} ×"),
                 Limit::TimesRowAbove(factor) => format!("{factor} × row above"),
@@ -71,6 +76,15 @@ impl Table {
                 line.extend([usual, tenfold + mark, format!("{growth:.1} ×")]);
             }
             line.push(limit);
+
+            let next_limit = rows.get(index + 1).map(|next| next.limit);
+            if ![FLAT, LINEAR].contains(&row.limit)
+                || matches!(next_limit, Some(Limit::TimesRowAbove(_)))
+                || self.failures.len() > earlier_failures
+            {
+                self.notable.extend(heading.take());
+                self.notable.push(line.clone());
+            }
             self.lines.push(line);
         }
     }
@@ -84,15 +98,19 @@ impl Table {
         &self.failures
     }
 
-    /// Replaces the table in a Markdown file.
+    /// Replaces the table in a Markdown file with the notable lines.
     pub(crate) fn update_document(&self, path: &Path) -> Result<()> {
+        let table = Table {
+            lines: self.notable.clone(),
+            ..Table::new(self.backends.clone())
+        };
         let context = || format!("cannot update {}", path.display());
         let text = fs::read_to_string(path).with_context(context)?;
         let ((before, _), (_, after)) = text
             .split_once(BEGIN)
             .zip(text.split_once(END))
             .with_context(|| format!("{} lacks the lines {BEGIN}{END}", path.display()))?;
-        fs::write(path, format!("{before}{BEGIN}\n{self}\n{END}{after}")).with_context(context)
+        fs::write(path, format!("{before}{BEGIN}\n{table}\n{END}{after}")).with_context(context)
     }
 }
 

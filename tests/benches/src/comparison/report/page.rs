@@ -4,7 +4,6 @@
 //! `<!-- /generated -->`. The rest of the page is written by hand, and is left unchanged.
 
 use super::chart::chart;
-use super::targets::targets;
 use super::verdict::Verdict;
 use super::{Entry, LIMITS, Metric, Report, RowResults, format_number, format_ratio, format_value};
 use crate::comparison::scenarios::Unit;
@@ -18,16 +17,12 @@ const CHART: &str = "../images/performance.svg";
 
 const END_MARKER: &str = "<!-- /generated -->";
 
-/// The like-with-like comparisons: a protocol, and the keys of the server that it belongs to, of the
-/// hub with history and of the hub without.
-const SAME_PROTOCOL: [(&str, &str, [&str; 2]); 3] = [
-    ("NATS", "nats", ["hubbub-nats", "hubbub-nats-no-history"]),
-    (
-        "MQTT",
-        "mosquitto",
-        ["hubbub-mqtt", "hubbub-mqtt-no-history"],
-    ),
-    ("HTTP", "nchan-sse", ["hubbub-sse", "hubbub-sse-no-history"]),
+/// The like-with-like comparisons: the keys of the hub without history, and of the server that its
+/// protocol belongs to.
+const SAME_PROTOCOL: [(&str, &str); 3] = [
+    ("hubbub-nats-no-history", "nats"),
+    ("hubbub-mqtt-no-history", "mosquitto"),
+    ("hubbub-sse-no-history", "nchan-sse"),
 ];
 
 /// Checks that the page exists and has all sections, so that a long run is not wasted.
@@ -62,9 +57,8 @@ pub(super) fn render(mut page: String, report: &Report) -> Result<String> {
     let chart = format!("![Hubbub's ratio to the best other server in each workload]({CHART})");
     let sections = [
         ("run", format!("{chart}\n\n{}", describe_run(report))),
-        ("losses", losses(report)),
-        ("like-with-like", like_with_like(report)),
         ("tables", tables(report)),
+        ("like-with-like", like_with_like(report)),
     ];
     for (name, text) in sections {
         let marker = format!("<!-- generated: {name} -->\n");
@@ -103,13 +97,14 @@ fn describe_run(report: &Report) -> String {
             "- **Versions:** {}.",
             versions.collect::<Vec<_>>().join(", ")
         ),
+        format!("- **Result:** {}", count_losses(report)),
     ];
 
     if run.rounds < 3 || run.seconds < 1.0 {
         lines.push("- **Warning:** This run is too short for reliable figures.".to_owned());
     }
     if report.has_failures() {
-        let warning = "Some servers failed, so the list of losses may be incomplete.";
+        let warning = "Some servers failed, so some losses may be missing.";
         lines.push(format!("- **Warning:** {warning}"));
     }
     lines.extend(
@@ -124,111 +119,34 @@ fn describe_run(report: &Report) -> String {
     lines.join("\n")
 }
 
-/// Lists every row in which a configuration of the hub loses or failed, worst first.
-pub(super) fn losses(report: &Report) -> String {
-    let ranked: Vec<_> = report.rows.iter().filter(|row| row.is_ranked()).collect();
-    let mut losses = Vec::new();
-    for results in &ranked {
-        let failed = names(results.failed_hubs());
-        let mut verdicts = results.verdicts();
-        verdicts.retain(Verdict::is_loss);
-
-        if !failed.is_empty() {
-            let behind = names(verdicts.iter().map(|verdict| verdict.hub));
-            let failed = format!("{failed}: failed");
-            losses.push((
-                0.0,
-                table_row([results.row.title.as_str(), "", &failed, "", "", &behind]),
-            ));
-        } else if let [worst, others @ ..] = &verdicts[..] {
-            losses.push((worst.ratio, loss_row(results, worst, others)));
-        }
-    }
-    let rows = format!("{} rows that compare it with other servers", ranked.len());
-    if losses.is_empty() {
-        return format!("Hubbub loses in none of the {rows}.");
-    }
-
-    losses.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let summary = format!("Hubbub loses in {} of the {rows}.", losses.len());
-    let columns = [
-        "Workload",
-        "Measure",
-        "Hubbub",
-        "Best other server",
-        "Ratio",
-        "Also behind",
-    ];
-    let rows = losses.into_iter().map(|(_, row)| row);
-    format!("{summary}\n\n{}", table(&columns, rows))
-}
-
-fn loss_row(results: &RowResults, worst: &Verdict<'_>, others: &[Verdict<'_>]) -> String {
-    let row = &results.row;
-    let (measure, unit) = match (worst.metric, row.unit) {
-        (Metric::Cpu, _) => (format!("CPU time per {}", row.per), Unit::Micros),
-        (Metric::Value, Unit::Rate) => ("rate".to_owned(), row.unit),
-        (Metric::Value, Unit::Kib) => ("memory".to_owned(), row.unit),
-        (Metric::Value, Unit::Micros | Unit::Millis) => ("time".to_owned(), row.unit),
+/// Says in how many rows a configuration of the hub loses or has failed.
+fn count_losses(report: &Report) -> String {
+    let ranked = Vec::from_iter(report.rows.iter().filter(|row| row.is_ranked()));
+    let is_loss = |row: &&&RowResults| {
+        row.failed_hubs().next().is_some() || row.verdicts().iter().any(Verdict::is_loss)
     };
-    let cell = |entry: &Entry| {
-        let figure = entry.figure(worst.metric).unwrap_or_default();
-        format!("{} ({})", format_value(figure, unit), names([entry]))
-    };
-    table_row([
-        row.title.as_str(),
-        &measure,
-        &cell(worst.hub),
-        &cell(worst.best),
-        &format_ratio(worst.ratio),
-        &names(others.iter().map(|verdict| verdict.hub)),
-    ])
+    format!(
+        "Hubbub loses in {} of the {} rows that compare it with other servers.",
+        ranked.iter().filter(is_loss).count(),
+        ranked.len()
+    )
 }
 
-/// Joins the titles of servers. The hub's are shortened to their protocol.
-fn names<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> String {
-    let names = entries
-        .into_iter()
-        .map(|entry| entry.title.trim_start_matches("Hubbub, "));
-    names.collect::<Vec<_>>().join(", ")
-}
-
-/// Returns a table for each of [`SAME_PROTOCOL`], with the rows that were measured without history.
+/// Returns a table of the ratios of the hub without history, each to the server of [`SAME_PROTOCOL`].
 pub(super) fn like_with_like(report: &Report) -> String {
-    let mut tables = Vec::new();
-    for (protocol, peer, hubs @ [_, no_history]) in SAME_PROTOCOL {
-        let Some(server) = report.rows.iter().find_map(|row| row.entry(peer)) else {
-            continue;
-        };
-        let columns = [
-            &format!("Workload over {protocol}"),
-            &server.title,
-            "Hubbub",
-            "Ratio",
-            "Without history",
-            "Ratio",
-        ];
-        let measured = report
-            .rows
-            .iter()
-            .filter(|row| row.entry(no_history).is_some());
-        let rows = measured.map(|results| {
-            let mut cells = vec![results.row.title.clone(), result_cell(results, peer)];
-            for key in hubs {
-                let hub = results.entry(key);
-                let verdict = hub.and_then(|hub| results.verdict(hub, |other| other.peer == peer));
-                cells.push(result_cell(results, key));
-                cells.push(verdict.as_ref().map(format_verdict).unwrap_or_default());
-            }
-            table_row(cells.iter().map(String::as_str))
+    let rows = report.rows.iter().filter_map(|results| {
+        let ratios = SAME_PROTOCOL.map(|(hub, peer)| {
+            let verdict = results.verdict(results.entry(hub)?, |other| other.peer == peer);
+            verdict.as_ref().map(format_verdict)
         });
-        tables.push(table(&columns, rows));
-    }
-    tables.join("\n\n")
+        let cells = ratios.iter().map(|ratio| ratio.as_deref().unwrap_or(""));
+        let row = table_row([results.row.title.as_str()].into_iter().chain(cells));
+        ratios.iter().any(Option::is_some).then_some(row)
+    });
+    table(&["Workload", "nats-server", "Mosquitto", "Nchan"], rows)
 }
 
-/// Returns a heading and a table for the targets and for each suite, with the hub in its default
-/// configuration.
+/// Returns a heading and a table for each suite, with the hub in its default configuration.
 fn tables(report: &Report) -> String {
     let tables = report.suites().map(|suite| {
         let mut servers: Vec<&Entry> = Vec::new();
@@ -263,8 +181,6 @@ fn tables(report: &Report) -> String {
         });
         format!("### {}\n\n{}", suite[0].row.suite, table(&columns, rows))
     });
-    let targets = targets(report).map(|table| format!("### Targets\n\n{table}"));
-    let tables = targets.into_iter().chain(tables);
     tables.collect::<Vec<_>>().join("\n\n")
 }
 

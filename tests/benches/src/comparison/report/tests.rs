@@ -95,7 +95,7 @@ fn medians_and_failures_are_reported() {
 }
 
 #[test]
-fn loss_list_names_every_losing_row_and_no_other() {
+fn every_losing_row_is_counted_and_no_other() {
     let mut report = empty_report();
     let nats = ("nats", 100.0, 2.0);
     // A win, and a tie.
@@ -145,21 +145,16 @@ fn loss_list_names_every_losing_row_and_no_other() {
     );
 
     assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
-    let losses = page::losses(&report);
-    let lines: Vec<_> = losses.lines().collect();
-    assert_eq!(
-        lines[0],
-        "Hubbub loses in 4 of the 8 rows that compare it with other servers."
-    );
-    assert_eq!(
-        lines[4..],
-        [
-            "| request/reply, 100 in flight |  | text: failed |  |  |  |",
-            "| 200 wildcard filters, 4,000 retained topics | time | 500 µs (MQTT) | 50.0 µs (Mosquitto) | 0.10 |  |",
-            "| 10 publishers → 100 channels | CPU time per message | 4.00 µs (MQTT) | 2.00 µs (nats-server) | 0.50 | JSON |",
-            "| 1 → 1 | rate | 150 /s (text) | 200 /s (Redis) | 0.75 |  |",
-        ]
-    );
+    let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
+    assert!(page.contains("Hubbub loses in 4 of the 8 rows"));
+    for ending in [
+        "| 500 µs (1.00) | 50.0 µs (1.00) | **0.10** |",
+        "| **0.50** to 2.00 |",
+        "| **0.75** |",
+        "failed in some rounds",
+    ] {
+        assert!(page.contains(ending), "{ending}");
+    }
 }
 
 #[test]
@@ -182,17 +177,14 @@ fn like_with_like_compares_only_the_same_protocol() {
     assert_eq!(
         lines.collect::<Vec<_>>(),
         [
-            "| Workload over NATS | nats-server | Hubbub | Ratio | Without history | Ratio |",
-            "| 1 → 1 | 100 /s (2.00) | 50.0 /s (4.00) | **0.50** | 200 /s (1.60) | 1.25 |",
-            "| Workload over MQTT | Mosquitto | Hubbub | Ratio | Without history | Ratio |",
-            "| 1 → 1 | 20.0 /s (10.0) | 60.0 /s (5.00) | 2.00 | 80.0 /s (2.00) | 4.00 |",
+            "| Workload | nats-server | Mosquitto | Nchan |",
+            "| 1 → 1 | 1.25 | 4.00 |  |",
         ]
     );
 
     // The rest of the page is about the default configuration and the best other server.
     let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
     assert!(page.contains(&tables));
-    assert!(page.contains("| 50.0 /s (NATS) | 500 /s (Redis) | 0.10 | MQTT |"));
     assert!(page.contains("| **0.10** to **0.12** |") && !page.contains(", no history"));
 }
 
@@ -218,11 +210,6 @@ fn target_needs_both_the_rate_and_the_cpu_time_of_its_peer() {
         assert!(table.ends_with(ending), "{table}");
         assert_eq!(report.meets_targets(), ending.contains("yes"));
         assert!(text(&report).contains(&table));
-        assert!(
-            page::render(PUBLISHED.to_owned(), &report)
-                .unwrap()
-                .contains(&table)
-        );
     }
 }
 
@@ -240,12 +227,13 @@ fn bare_inserts_are_a_limit_and_not_a_competitor() {
     let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
     assert!(page.contains("| 200 /s | 800 /s | 25 % of the rate |"));
     assert!(page.contains("| 90.0 µs | 30.0 µs | 3.00 × the time |"));
-    assert!(page.contains("Hubbub loses in none of the 0 rows"));
+    assert!(page.contains("Hubbub loses in 0 of the 0 rows"));
     assert!(!chart::chart(&report).unwrap().contains("PostgreSQL"));
 
     let crash = Err(anyhow::anyhow!("crashed"));
     add_outcome(&mut report, "postgres-64", "hubbub-postgres", &crash);
-    assert!(page::losses(&report).contains("PostgreSQL: failed"));
+    let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
+    assert!(page.contains("Hubbub loses in 1 of the 1 rows"));
     assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
 }
 
