@@ -274,8 +274,12 @@ impl OutboundMessage {
             if alert.is_early {
                 footer += "\nEscalated early, because those before you cannot be reached";
             }
+            let also = match alert.reason {
+                DeliveryReason::Resolved => "Also resolved",
+                _ => "Also",
+            };
             for line in &alert.bundled {
-                footer += &format!("\nAlso: {}", truncate(line, MAX_BUNDLED_BYTES));
+                footer += &format!("\n{also}: {}", truncate(line, MAX_BUNDLED_BYTES));
             }
             if alert.reason == DeliveryReason::Resolved && !text.is_empty() {
                 let noun = alert.question.as_ref().map_or("alert", |_| "question");

@@ -10,6 +10,9 @@ simulate!(
     site_that_is_still_down_pages,
     site_that_is_back_when_its_silence_ends_pages_nobody,
     route_to_a_program_gets_every_event,
+    failure_of_a_job_that_has_ended_meanwhile_is_told,
+    site_that_is_recovering_does_not_page_again,
+    target_that_works_again_is_not_reported_while_pages_wait_for_checks,
 );
 
 const SITES: [&str; 6] = ["s1", "s2", "s3", "s4", "s5", "s6"];
@@ -96,4 +99,62 @@ fn route_to_a_program_gets_every_event(world: &World) {
     lose_uplink(world, &mut f, &hook, Response::Refuse);
     let events = regain_uplink(world, &hook, &SITES);
     assert_eq!(events.len(), 2 * SITES.len());
+}
+
+fn failure_of_a_job_that_has_ended_meanwhile_is_told(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.pager("backup", "hook", "");
+    let url = text(&f.run("monitor add backup every=1d")["ping_url"]);
+    let path = &url[url.find("/v1/").unwrap()..];
+    Receiver.respond(&hook.path, Response::Refuse);
+    f.hub.http(&format!("POST {path}/fail"), &[], "disk full");
+    world.advance(2 * MINUTE);
+    f.hub.http(&format!("POST {path}"), &[], "");
+    world.advance(MINUTE);
+
+    Receiver.take(&hook.path);
+    Receiver.respond(&hook.path, Response::OK);
+    world.fast_forward(20 * MINUTE);
+    let requests = Receiver.take(&hook.path);
+    let [summary] = &requests[..] else {
+        panic!("{} requests", requests.len());
+    };
+    let summary = text(&summary.json()["data"]);
+    assert!(summary.contains("could not be reached") && summary.contains("disk full"));
+}
+
+fn site_that_is_recovering_does_not_page_again(world: &World) {
+    let mut f = Fixture::start(world.hub());
+    let hook = f.pager("site", "hook", "repeat=5m");
+    Receiver.respond("site", Response::Refuse);
+    let probe = Receiver.url("site");
+    f.run(&format!("monitor add site probe={probe} every=45s for=0s"));
+    f.next(&hook);
+
+    // The first good check precedes the repeat, and the alert resolves after it.
+    world.advance(4 * MINUTE + 25 * SECOND);
+    Receiver.respond("site", Response::OK);
+    world.advance(40 * SECOND);
+    assert_eq!(f.unresolved().len(), 1);
+    world.advance(2 * MINUTE);
+    let events = Receiver.take(&hook.path).into_iter();
+    let types = Vec::from_iter(events.map(|event| text(&event.json()["type"])));
+    assert_eq!(types, ["alert.resolved"]);
+}
+
+fn target_that_works_again_is_not_reported_while_pages_wait_for_checks(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let hook = f.person("ann");
+    f.run("policy set all channels=> person:ann");
+    lose_uplink(world, &mut f, &hook, Response::Refuse);
+    let hub_alerts = |f: &mut Fixture| f.run("alerts $sys.alerts search=arrive")["total"].clone();
+    assert_eq!(hub_alerts(&mut f), 1);
+
+    for path in SITES.into_iter().chain([&*hook.path]) {
+        Receiver.respond(path, Response::OK);
+    }
+    f.run(&format!("contact test {} person=ann", hook.id));
+    world.advance(15 * SECOND);
+    assert_ne!(f.unresolved(), NOTHING);
+    assert_eq!(hub_alerts(&mut f), 0);
 }

@@ -26,7 +26,6 @@ use hubbub_shared::Timestamp;
 use hubbub_shared::encoding::text::approximate_duration;
 use hubbub_shared::message::alert::{AlertState, HEARTBEAT_KEY, MONITOR};
 use hubbub_shared::message::id::MessageId;
-use hubbub_shared::names::HUB_SENDER;
 use hubbub_shared::protocol::conversation::PageEvent;
 use hubbub_shared::protocol::delivery::{AlertEventKind, DeliveryReason, PagingStatus};
 use hubbub_shared::protocol::limits::{MIN_PAID_PAGE_INTERVAL, RESOLVED_ALERT_TTL};
@@ -140,7 +139,7 @@ enum Withdrawal {
     /// It is being sent, the destination [wants every page](Destination::keeps_record), or it reports
     /// [a brief fault](Alert::is_brief_fault).
     Remains,
-    /// It is canceled, because a probe has recovered while the destination was failing.
+    /// It is canceled, because a monitor has recovered while the destination was failing.
     Overtaken,
 }
 
@@ -347,9 +346,9 @@ impl<'a> Pager<'a> {
         let Some(job) = queue::get(self.sql, destination.id, &key)? else {
             return Ok(Withdrawal::Done);
         };
-        let is_overtaken = alert.resolved_by.as_deref() == Some(HUB_SENDER)
+        let is_overtaken = alert.has_recovered()
             && destination.has_delayed(self.sql, &job)?
-            && monitors::recheck::is_probed(self.sql, alert)?;
+            && (!alert.is_brief_fault() || monitors::recheck::is_probed(self.sql, alert)?);
         if job.is_leased || destination.keeps_record() || alert.is_brief_fault() && !is_overtaken {
             if queue::expedite(self.sql, destination.id, &key, FOLLOW_UP_JOB_PRIORITY)? {
                 self.wakeups.add_destination(destination.id, 0, true);

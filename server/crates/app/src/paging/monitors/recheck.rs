@@ -1,4 +1,4 @@
-//! Makes a probe's page that could not be sent at once wait for a fresh check.
+//! Makes a probe's page wait while the probe recovers, and for a fresh check if it could not be sent at once.
 //!
 //! What has kept the page from its recipient, such as a lost uplink, may also have made the check fail.
 //! The page is dropped only if the checks resolve its alert.
@@ -28,12 +28,13 @@ pub(crate) fn is_probed(sql: &mut dyn Sql, alert: &Alert) -> Result<bool, Error>
     Ok(monitor.is_some_and(|monitor| monitor.is_probe()))
 }
 
-/// Returns how long the delayed page of an open alert must wait before it asks again, or `None` if it
-/// is to be sent. `record` is the id of its delivery.
+/// Returns how long a page of an open alert must wait before it asks again, or `None` if it is to be
+/// sent. `record` is the id of its delivery.
 pub(crate) fn delay(
     sql: &mut dyn HubLock,
     alert: &Alert,
     record: i64,
+    is_delayed: bool,
     now: Timestamp,
     wakeups: &mut Wakeups,
 ) -> Result<Option<Duration>, Error> {
@@ -51,7 +52,11 @@ pub(crate) fn delay(
     let lifetime_ms = row.definition.check_lifetime_ms().unwrap_or(0);
     let is_good = rule.verdict.as_ref().is_some_and(|verdict| verdict.holds);
     if is_good && now < checked_at.add_ms(lifetime_ms) + LATENCY {
+        alerts::db::set_recheck_since(sql, record, Some(now))?;
         return Ok(Some(RECOVERY_POLL));
+    }
+    if !is_delayed {
+        return Ok(None);
     }
 
     let since = match alerts::db::recheck_since(sql, record)? {

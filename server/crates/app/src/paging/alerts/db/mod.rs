@@ -125,13 +125,18 @@ impl Alert {
         self.key == header::BLIND_KEY && self.has_monitor_header()
     }
 
+    /// Returns `true` if a monitor has resolved its own alert.
+    pub(crate) fn has_recovered(&self) -> bool {
+        self.resolved_by.as_deref() == Some(HUB_SENDER)
+            && (self.key == header::HEARTBEAT_KEY || self.has_monitor_header())
+    }
+
     /// Returns `true` if a monitor has resolved its own alert within [`MAX_BRIEF_FAULT`], as after
     /// a single bad reading. Its first pages are still sent, or nobody would learn of the fault.
     pub(crate) fn is_brief_fault(&self) -> bool {
-        self.resolved_by.as_deref() == Some(HUB_SENDER)
+        self.has_recovered()
             && self.resolved_at <= Some(self.opened_at + MAX_BRIEF_FAULT)
             && self.acked_at.is_none()
-            && (self.key == header::HEARTBEAT_KEY || self.has_monitor_header())
     }
 
     /// Returns the current state.

@@ -623,13 +623,24 @@ pub fn record_success(sql: &mut dyn HubLock, destinations: &[DestinationId]) -> 
     sql.execute_many(retry, &Vec::from_iter(destinations.iter().map(params)))?;
 
     let update = "UPDATE destination SET success_ms = now_ms(), is_failing = false,
-            is_partial = false, is_failure_reported = false,
-            failed_priority = CASE WHEN failed_priority > 0 AND EXISTS (SELECT 1 FROM alert_delivery
-                WHERE destination = $1 AND state IN ('queued', 'retrying') AND attempts > 0 AND step >= 0
-            ) THEN failed_priority ELSE 0 END
-        WHERE queue = $1";
-    let rows = Vec::from_iter(destinations.iter().map(|id| vec![Param::Int(*id)]));
-    sql.execute_many(update, &rows).map(drop)
+            is_partial = false, is_failure_reported = false
+        WHERE queue = ANY($1)";
+    sql.send(update, &[&destinations])?;
+    clear_failed_pages(sql, destinations)
+}
+
+/// Ends [`record_failed_page`] for the `destinations` that work, and have caught up with their pages.
+/// A page that waits for a probe's checks is not behind.
+pub(crate) fn clear_failed_pages(
+    sql: &mut dyn HubLock,
+    destinations: &[DestinationId],
+) -> Result<(), Error> {
+    let update = "UPDATE destination SET failed_priority = 0
+        WHERE queue = ANY($1) AND failed_priority > 0 AND NOT is_failing
+            AND NOT EXISTS (SELECT 1 FROM alert_delivery
+                WHERE alert_delivery.destination = destination.queue AND state IN ('queued', 'retrying')
+                    AND attempts > 0 AND step >= 0 AND recheck_ms IS NULL)";
+    sql.send(update, &[&destinations])
 }
 
 /// Like [`record_success`], for a delivery that only some of a gateway's services have, because of

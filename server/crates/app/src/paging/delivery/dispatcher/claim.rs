@@ -448,8 +448,8 @@ fn decide(
     Ok(held_until.map_or(Decision::Send, |until| hold(until, now)))
 }
 
-/// Returns how long a job waits for the checks of probes whose pages its destination has delayed: a
-/// page for its own, and a collected resolution for all, so that what has ended is told together.
+/// Returns how long a job waits for the checks of probes: a delayed or later page for its own, and a
+/// collected resolution for all whose pages were delayed, so that what has ended is told together.
 fn await_checks(
     recorder: &mut Recorder<'_>,
     destination: &Destination,
@@ -466,14 +466,21 @@ fn await_checks(
         return Ok(must_wait.then_some(COLLECTION_POLL));
     }
     let is_probed = notice.reason.is_page() && alert.is_unresolved() && alert.has_monitor_header();
-    // A silence or quiet hours delay even the creation of the first page.
-    let is_late = notice.reason == DeliveryReason::Opened
-        && job.created_at.since(alert.opened_at) > RECHECK_INTERVAL
-        && !destination.keeps_record();
-    if !is_probed || !is_late && !destination.has_delayed(*sql, job)? {
+    if !is_probed || destination.keeps_record() {
         return Ok(None);
     }
-    recheck::delay(*sql, alert, notice.record, *now, wakeups)
+    // A silence or quiet hours delay even the creation of the first page.
+    let is_first = notice.reason == DeliveryReason::Opened;
+    let is_delayed = is_first && job.created_at.since(alert.opened_at) > RECHECK_INTERVAL
+        || destination.has_delayed(*sql, job)?;
+    if is_first && !is_delayed {
+        return Ok(None);
+    }
+    let delay = recheck::delay(*sql, alert, notice.record, is_delayed, *now, wakeups)?;
+    if delay.is_some() {
+        destinations::clear_failed_pages(*sql, &[destination.id])?;
+    }
+    Ok(delay)
 }
 
 /// Makes a silent update wait for a token, and for the notification of the message that it `replaces`.
