@@ -83,6 +83,23 @@ export async function diagnoseConnection() {
 export const signUp = (args) => requestJson("/v1/signup", args);
 
 /**
+ * Whether the hub has an account with this name and password.
+ * @param {string} name
+ * @param {string} password
+ */
+export async function hasAccount(name, password) {
+  const bytes = new TextEncoder().encode(`${name}:${password}`);
+  const headers = { Authorization: `Basic ${btoa(String.fromCharCode(...bytes))}` };
+  const body = JSON.stringify({ who: name });
+  /** @type {{ accounts?: unknown[] }} */
+  const reply = await fetchFromHub("/v1/access", { method: "POST", headers, body })
+    .then((response) => response.json())
+    .catch(() => ({}));
+  // Success alone proves nothing, because a hub without accounts ignores the password.
+  return Boolean(reply.accounts?.length);
+}
+
+/**
  * Ends a session without logging in, which also works during a ban. Returns whether it is over.
  * @param {string} token
  */

@@ -6,7 +6,7 @@
 /** @import { SessionController } from "./session.js" */
 
 import { errorMessage } from "../../lib/format.js";
-import { HttpError, signUp } from "../http.js";
+import { HttpError, hasAccount, signUp } from "../http.js";
 
 /**
  * @typedef {object} Invitation
@@ -100,7 +100,13 @@ export class SignupController {
    */
   async accept({ name, displayName, password, code }) {
     const token = code?.split("#").at(-1) ?? this.#token;
-    await signUp({ token, name, password, display_name: displayName || undefined });
+    try {
+      await signUp({ token, name, password, display_name: displayName || undefined });
+    } catch (error) {
+      // An attempt whose reply was lost may have taken the name and used up the invitation. The
+      // browser can repeat a request without telling.
+      if (!isRejection(error) || !(await hasAccount(name, password))) throw error;
+    }
     this.#token = "";
     this.#isNewAccount = true;
     history.replaceState(null, "", "/");
