@@ -264,6 +264,27 @@ def edit_of_a_sent_message_waits_like_a_draft(page):
     expect(editor(page)).to_have_count(0)
     assert "never mind" not in page.evaluate("JSON.stringify(localStorage)")
 
+    # The form of a change that has succeeded closes although the reply is lost.
+    def lose_reply(button, result):
+        Network.drops_replies = True
+        click(page.locator(".message-panel"), button)
+        wait_until(page, lambda: texts("general")[-1] == result)
+        go_offline(page)
+        expect(page.locator(".message-panel")).to_contain_text("connection lost")
+        Network.restore(page)
+        expect(page.locator(".log .message").last).to_contain_text(result or "Deleted")
+        expect(page.locator(".message-panel")).to_have_count(0)
+
+    send(page, "tpyo")
+    expect_delivered(page, "tpyo")
+    box(page).press("ArrowUp")
+    editor(page).fill("typo ")
+    lose_reply("Save", "typo")
+    box(page).press("ArrowUp")
+    editor(page).fill("")
+    editor(page).press("Enter")
+    lose_reply("Delete for everyone", "")
+
 
 def two_tabs_send_through_an_outage(page):
     first, second, third = (open_tab(page.context, "ops") for _ in range(3))

@@ -84,9 +84,6 @@ export class MessageMenu {
     this.#list = list;
     on("conversationSwitched", () => this.#remove());
     on("draftChanged", () => this.#followKeptText());
-    on("amended", ({ id, headers }) => {
-      if (headers.deletedBy && id === this.#open?.id) this.#close();
-    });
   }
 
   /** @param {Target} message */
@@ -115,6 +112,7 @@ export class MessageMenu {
   render() {
     if (!this.#open) this.#resumeEdit();
     this.#attach();
+    this.#endIfDone();
   }
 
   /**
@@ -192,6 +190,8 @@ export class MessageMenu {
    * @param {string} text
    */
   async #saveEdit(message, text) {
+    // The hub gets the trimmed text, and `#endIfDone` compares the two.
+    this.#drafts.setEditedText(message.id, text);
     await this.#messages.edit(message, text);
     const isUnchanged = this.#drafts.editedText(message.id).trimEnd() === text;
     if (isUnchanged) this.#drafts.setEditedText(message.id, "");
@@ -208,7 +208,7 @@ export class MessageMenu {
   /** Updates or closes the form of an edit that was changed elsewhere, as in another tab. */
   #followKeptText() {
     if (!this.#open?.editor) return;
-    const { id, editor, panel } = this.#open;
+    const { id, editor } = this.#open;
     const text = this.#drafts.editedText(id);
     if (text === editor.keptText) return;
 
@@ -216,11 +216,29 @@ export class MessageMenu {
       editor.keptText = text;
       editor.input.value = text;
       fitHeight(editor.input);
-    } else if (panel.contains(document.activeElement)) {
-      this.#close();
     } else {
-      this.#remove();
+      this.#dismiss();
     }
+  }
+
+  /**
+   * Ends the open panel if its message is deleted or has the edited text. The message decides,
+   * because the reply to a command can be lost.
+   */
+  #endIfDone() {
+    if (!this.#open) return;
+    const { id, editor } = this.#open;
+    const message = this.#list.messages().find((message) => message.id === id);
+    const isSaved = editor?.keptText && editor.keptText === message?.data;
+    if (!isSaved && !message?.headers.deletedBy) return;
+    this.#dismiss();
+    this.#drafts.setEditedText(id, "");
+  }
+
+  /** Removes the open panel, and moves the focus only if that has it. */
+  #dismiss() {
+    if (this.#open?.panel.contains(document.activeElement)) this.#close();
+    else this.#remove();
   }
 
   #renderError() {
