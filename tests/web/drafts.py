@@ -330,7 +330,20 @@ def failed_upload_returns_to_the_draft(page):
     expect(page.locator(".file-previews bdi")).to_have_text(["b.txt", "c.txt"])
     audit(page, "upload")
 
+    # Neither the outage nor another page hides an error.
+    page.locator("#mute").click()
+    expect(page.locator(".banner")).to_contain_text("Notifications not changed")
+    page.get_by_role("link", name="Inbox").click()
+    expect(box(page)).to_be_hidden()
+    page.keyboard.press("Alt+m")
+    expect(page.locator("#warning")).to_contain_text("Notifications not changed")
+    page.go_back()
+    box(page).press("Enter")
+    expect(page.locator(".banner")).to_contain_text("you are offline")
+
     Network.restore(page)
+    expect(page.locator(".banner")).not_to_contain_text("you are offline")
+    expect(page.locator("#warning")).to_be_hidden()
     expect(page.locator(".banner")).to_contain_text("could not upload b.txt")
     expect_options(page, "Logs")
     box(page).press("Enter")

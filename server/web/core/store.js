@@ -95,7 +95,7 @@ import { loadLogin, saveChanges } from "./storage.js";
  * @property {[key: string, message: DeepReadonly<Message>]} alert An unread message calls for a
  *   notification, at its conversation's notification level.
  * @property {[text: string]} warning A command from a form or button succeeded with a warning.
- * @property {[text: string]} announce Text for screen readers.
+ * @property {[text: string]} failure `error`, or that of `draft`, was set to this text.
  * @property {[error: string, needsCode: boolean]} showLogin
  * @property {[]} hideLogin
  * @property {[channel: string]} showScriptDialog
@@ -216,7 +216,7 @@ export class Store {
    */
   setError(message) {
     this.state.error = message;
-    if (message) this.emit("announce", message);
+    if (message) this.emit("failure", message);
     this.notify();
   }
 

@@ -119,8 +119,6 @@ const uploadedPicture = (url) => (url && uploadPath(url)) ?? undefined;
 
 /** @param {ViewContext} context */
 export function installNotifications({ state, actions, on }) {
-  on("announce", announce);
-
   /** @type {Map<Notification, Source>} The page's own notifications. */
   const shown = new Map();
   /** @param {(source: Source) => boolean} predicate */

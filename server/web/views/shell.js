@@ -208,8 +208,8 @@ export class Shell {
     }
     this.#wasOffline = isOffline;
 
-    // A draft's error must not wait for the end of the outage that has caused it.
-    const text = [draft.error, offlineText ?? error ?? current.error].filter(Boolean).join(" · ");
+    // An error must not wait for the end of the outage that has caused it.
+    const text = [draft.error, error ?? current.error, offlineText].filter(Boolean).join(" · ");
     const label = $(".banner span");
     $(".banner").hidden = !text;
     if (text && label.textContent !== text) label.textContent = text;

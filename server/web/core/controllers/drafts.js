@@ -69,7 +69,7 @@ export class DraftController {
 
     if (id === this.#shownId) {
       this.#store.setError(null);
-      this.#store.emit("announce", input.error);
+      this.#store.emit("failure", input.error);
     } else if (this.#store.conversations.get(key)) {
       this.#store.setError(`A message is back in your draft for ${nameOf(key)}. ${input.error}`);
     } else {

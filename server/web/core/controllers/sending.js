@@ -107,8 +107,8 @@ export class SendingController {
   /** Returns whether the client is online, and displays an error if it is not. */
   requireOnline() {
     const { isOnline } = this.#store.state.connection;
-    if (!isOnline) this.#controllers.drafts.update({ error: "Not sent: you are offline." });
-    this.#store.notify();
+    // Unlike the error of a draft, this one ends with the next handshake.
+    if (!isOnline) this.#store.setError("Not sent: you are offline.");
     return isOnline;
   }
 
