@@ -571,3 +571,16 @@ test("the hub has one name, and its conversations come last", () => {
     ["Hubbub", "a monitored job", "Hubbub (eve)", "unverified: hubbub"],
   );
 });
+
+test("what the user has typed is not new", () => {
+  const message = (id, isOwn) => {
+    const at = "2026-05-01T12:00:00Z";
+    return { type: "message", id, at, from: "ann", data: id, isOwn, headers: { isTyped: true } };
+  };
+  const layOut = (...items) =>
+    layoutRows(items, 0, items.length, "a")
+      .filter(({ style }) => style !== "day")
+      .map(({ id }) => id);
+  assert.deepEqual(layOut(message("b", true), message("c", true)), ["b", "c"]);
+  assert.deepEqual(layOut(message("b", true), message("c", false)), ["b", "new", "c"]);
+});

@@ -52,12 +52,18 @@ const isSentToOther = ({ key }, { isOwn, from }) =>
   isOwn && kindOf(key) === "direct" && nameOf(key).toLowerCase() !== from.toLowerCase();
 
 /**
+ * Whether the user has typed a message, in any client.
+ * @param {DeepReadonly<Message>} message
+ */
+export const isTypedByUser = ({ isOwn, headers }) => isOwn && headers.isTyped;
+
+/**
  * Whether a message is news to the user. One that a script has sent with their account is.
  * @param {Conversation} conversation
  * @param {Message} message
  */
 export const isNews = (conversation, message) =>
-  !(message.isOwn && message.headers.isTyped) && !isSentToOther(conversation, message);
+  !isTypedByUser(message) && !isSentToOther(conversation, message);
 
 /**
  * Whether a message counts while it is after the marker. What the user types in a channel does, but

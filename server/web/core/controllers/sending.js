@@ -294,7 +294,7 @@ export class SendingController {
     if (outcome.status === "sent" && !dueAt) {
       const id = this.#noteStorage(conversation, outcome);
       store.conversations.confirmPending(conversation, echo, id);
-      this.#markOwnRead(conversation, wasRead ? id : undefined);
+      this.#markOwnRead(conversation, wasRead || !skipsUnread(conversation) ? id : undefined);
     } else {
       store.conversations.removePending(conversation, echo);
     }
@@ -329,7 +329,7 @@ export class SendingController {
   /**
    * Advances the read marker, because the hub counts the user's own messages in a channel as unread.
    * @param {Conversation} conversation
-   * @param {string} [id] The user's message, if nothing was unread when it was sent.
+   * @param {string} [id] The user's message, if all unread ones before it are in memory.
    */
   #markOwnRead(conversation, id) {
     const { navigation, sync } = this.#controllers;

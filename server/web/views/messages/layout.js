@@ -3,6 +3,8 @@
 /** @import { CommandOutput, Item, Message, Notice } from "../../core/conversations.js" */
 /** @import { DeepReadonly } from "../../lib/types.js" */
 
+import { upperBound } from "../../core/timeline.js";
+import { isTypedByUser } from "../../core/unread.js";
 import { formatDate, formatDuration, pluralize } from "../../lib/format.js";
 import { isObject } from "../../lib/sanitize.js";
 import { singleLine } from "../../lib/text.js";
@@ -93,11 +95,16 @@ function groupWithPrevious(item, previous) {
  * @param {readonly DeepReadonly<Item>[]} items
  * @param {number} start
  * @param {number} end
- * @param {string} [unreadDividerId] The "New" divider follows this ID.
+ * @param {string} [unreadDividerId] The "New" divider precedes the first item after this ID that
+ *   the user has not typed.
  */
 export function layoutRows(items, start, end, unreadDividerId = "") {
   /** @type {Row[]} */
   const rows = [];
+  const unread = unreadDividerId ? items.slice(upperBound(items, unreadDividerId)) : [];
+  const firstNew = unread.find((item) =>
+    item.type === "message" ? !isTypedByUser(item) : item.type === "output",
+  );
   let previous = items[start - 1];
   for (const item of items.slice(start, end)) {
     const { id } = item;
@@ -112,7 +119,7 @@ export function layoutRows(items, start, end, unreadDividerId = "") {
     if (!isSameMinute && (!previousAt || formatDate(item.at) !== formatDate(previousAt))) {
       rows.push({ type: "divider", id: `day ${id}`, style: "day", text: formatDate(item.at) });
     }
-    if (unreadDividerId && id > unreadDividerId && (previous?.id ?? "") <= unreadDividerId) {
+    if (item === firstNew) {
       rows.push({ type: "divider", id: "new", style: "new", text: "New" });
     }
 
