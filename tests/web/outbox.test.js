@@ -56,12 +56,18 @@ beforeEach((t) => {
   };
 });
 
-function openTab({ isOnline = true, identity = "ann" } = {}) {
-  const request = (op, args) => hub.request(op, args);
+function openTab({ isOnline = true, identity = "ann", isStalled = false } = {}) {
+  const request = (op, args) => (isStalled ? new Promise(() => {}) : hub.request(op, args));
   const status = { isOnline };
+  const adopted = [];
   const outbox = new Outbox(
     { status, request, requestUntyped: request },
-    { user: () => ({ identity, name: identity }), directChannel() {}, onDelay() {} },
+    {
+      user: () => ({ identity, name: identity }),
+      directChannel() {},
+      onDelay() {},
+      onAdopt: (_, outcome) => adopted.push(outcome),
+    },
   );
   return {
     send(data, fields = { channel: "#ops" }) {
@@ -70,9 +76,8 @@ function openTab({ isOnline = true, identity = "ann" } = {}) {
     },
     connect() {
       status.isOnline = true;
-      const outcomes = outbox.adopt().map(({ outcome }) => outcome);
       outbox.flush();
-      return Promise.all(outcomes);
+      return Promise.all(adopted);
     },
   };
 }
@@ -99,6 +104,14 @@ test("tabs send each other's queued messages once, in the order of writing", asy
   await second.connect();
   assert.deepEqual(await outcome, { status: "gone" });
   assert.deepEqual([hub.texts, Object.keys(storage)], [["one", "two", "three"], []]);
+});
+
+test("a message does not overtake one that is stuck in another tab's connection", async () => {
+  const [stalled, other] = [openTab({ isStalled: true }), openTab()];
+  stalled.send("one");
+  await wait();
+  await other.send("two");
+  assert.deepEqual(hub.texts, ["one", "two"]);
 });
 
 test("a stored message is found after its key has expired, also after a reload", async () => {

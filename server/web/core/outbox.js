@@ -52,6 +52,8 @@ import { savedOutbox } from "./storage.js";
  * @property {(to: string) => string | undefined} directChannel Returns the channel that stores the
  *   direct messages to somebody, if there is one.
  * @property {(reason: string) => void} onDelay Runs when the hub cannot take a message for now.
+ * @property {(message: UnsentMessage, outcome: Promise<Outcome>) => void} onAdopt Runs for each
+ *   message that is taken on from another tab or an earlier page load.
  */
 
 /** The header by which a message is recognized in the history. It has the idempotency key. */
@@ -111,16 +113,9 @@ export class Outbox {
   add(fields) {
     const earlier = [...this.#entries.values()].map(({ message }) => message.queuedAt + 1);
     const message = { ...fields, queuedAt: Math.max(Date.now(), ...earlier) };
-    return this.#track(message, savedOutbox.set(message.once, message));
-  }
-
-  /** Takes on the messages that other tabs and earlier page loads have saved, oldest first. */
-  adopt() {
-    return savedOutbox
-      .entries()
-      .flatMap(([once, message]) => (this.#entries.has(once) ? [] : message))
-      .sort((a, b) => a.queuedAt - b.queuedAt)
-      .map((message) => ({ message, outcome: this.#track(message, true) }));
+    const outcome = this.#track(message, savedOutbox.set(message.once, message));
+    this.flush();
+    return outcome;
   }
 
   /**
@@ -136,8 +131,12 @@ export class Outbox {
     }
   }
 
-  /** Sends the waiting messages in order, if the client is online. */
+  /**
+   * Sends the waiting messages in order, if the client is online. That includes those that another
+   * tab is sending, because the hub keeps the order only within one connection.
+   */
   flush() {
+    this.#adopt();
     this.#flushes = this.#flushes.then(async () => {
       const entries = [...this.#entries.values()];
       for (const entry of entries.sort((a, b) => a.message.queuedAt - b.message.queuedAt)) {
@@ -155,6 +154,15 @@ export class Outbox {
     });
   }
 
+  /** Takes on the messages that other tabs and earlier page loads have saved, oldest first. */
+  #adopt() {
+    const messages = savedOutbox
+      .entries()
+      .flatMap(([once, message]) => (this.#entries.has(once) ? [] : message))
+      .sort((a, b) => a.queuedAt - b.queuedAt);
+    for (const message of messages) this.#context.onAdopt(message, this.#track(message, true));
+  }
+
   /**
    * @param {UnsentMessage} message
    * @param {boolean} isSaved
@@ -163,7 +171,6 @@ export class Outbox {
   #track(message, isSaved) {
     return new Promise((resolve) => {
       this.#entries.set(message.once, { message, resolve, isSaved });
-      this.flush();
     });
   }
 

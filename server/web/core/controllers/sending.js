@@ -76,6 +76,11 @@ export class SendingController {
       onDelay: (reason) => {
         if (store.state.error !== DELAY_PREFIX + reason) store.setError(DELAY_PREFIX + reason);
       },
+      onAdopt: (message, outcome) => {
+        const { to, channel = "" } = message;
+        const key = to ? `@${to}` : channelKey(channel.slice(1));
+        this.#follow(store.conversations.getOrCreate(key), message, outcome, recoverDraft(message));
+      },
     });
     store.on("loggedIn", () => {
       for (const [once, message] of takeSetAside(setAsideOutbox, store.identity)) {
@@ -90,12 +95,6 @@ export class SendingController {
 
   /** Sends the waiting messages, including those of other tabs, which may have closed. */
   resume() {
-    for (const { message, outcome } of this.#outbox.adopt()) {
-      const { to, channel = "" } = message;
-      const key = to ? `@${to}` : channelKey(channel.slice(1));
-      const conversation = this.#store.conversations.getOrCreate(key);
-      this.#follow(conversation, message, outcome, recoverDraft(message));
-    }
     this.#outbox.flush();
   }
 
