@@ -427,6 +427,25 @@ def stored_message_is_recognized_after_a_long_stall(page):
 
 
 def offline_page_recovers_in_a_direct_conversation(page):
+    def unread():
+        return command("conversations", ann, channel="#ops")["conversations"][0]["unread"]
+
+    # What is read during an outage stays read, and what is missed does not become so.
+    page.goto(f"{URL}/ops")
+    expect_delivered(page, "queued")
+    switch_to(page, "general")
+    command("publish", bob, channel="ops", data="seen")
+    link = page.locator(".navigation a", has_text="ops")
+    expect(link).to_contain_text("1 unread")
+    go_offline(page)
+    command("publish", bob, channel="ops", data="missed")
+    switch_to(page, "ops")
+    expect(link).not_to_contain_text("unread")
+    switch_to(page, "general")
+    Network.restore(page)
+    expect(link).to_contain_text("1 unread")
+    wait_until(page, lambda: unread() == 1)
+
     page.goto(f"{URL}/#%40bob")
     page.evaluate("navigator.serviceWorker.ready.then(() => {})")
     Network.cut()

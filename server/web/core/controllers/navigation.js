@@ -231,8 +231,8 @@ export class NavigationController {
 
   /** Whether the message list has the user's attention, and is not about to be replaced. */
   #isReading() {
-    const { page, search, isPositioning, connection } = this.#store.state;
-    const isSettled = connection.isOnline && !isPositioning;
+    const { page, search, isPositioning } = this.#store.state;
+    const isSettled = !this.#sync.isCatchingUp && !isPositioning;
     return isSettled && showsConversation(page) && !search && this.#attention.isPresent;
   }
 

@@ -98,6 +98,11 @@ export class SyncController {
     return this.#changes !== undefined;
   }
 
+  /** Whether missed messages may be arriving, because a handshake has begun and not succeeded. */
+  get isCatchingUp() {
+    return this.#newestAtDisconnect !== undefined;
+  }
+
   /** @param {Changes} changes */
   start(changes) {
     const denied = () =>
