@@ -213,7 +213,9 @@ export class NavigationController {
     const { state } = this.#store;
     try {
       const channels = await loadChannels(state, request);
-      if (!channels.length) {
+      // The first admin would inherit a channel that they have never seen.
+      const isSettingUp = state.needsSetup && (state.invitation || state.page === "setup");
+      if (!channels.length && !isSettingUp) {
         this.#switchTo(state.user.account ? DEFAULT_TEAM_CHANNEL : DEFAULT_CHANNEL);
         return await this.#sync.join(state.current, request);
       }

@@ -336,7 +336,12 @@ export class SyncController {
     const channel = subject ?? "";
     const { conversations } = this.#store;
     const named = conversations.get(channelKey(channel));
-    if (code === "access" && named && !named.group) this.#denied.add(named);
+    if (code === "access" && named && !named.group) {
+      // Unlike a notice among the messages, the error ends when the hub accepts a subscription.
+      named.error = message;
+      this.#denied.add(named);
+      return true;
+    }
     if (code !== "deleted") return false;
 
     for (const conversation of conversations.byKey.values()) {
