@@ -245,7 +245,9 @@ impl Globals {
     /// Saves the addresses of the hub's servers with the login, so that later commands can fail over.
     pub fn remember_cluster(&self, client: &Client) {
         let cluster = cluster_addresses(client);
-        if let Ok(Some(login)) = self.saved_login()
+        // After a failover, the one server that is left lists only itself.
+        if !cluster.is_empty()
+            && let Ok(Some(login)) = self.saved_login()
             && login.cluster != cluster
         {
             credentials::set_cluster(&login.token, &cluster);
@@ -256,16 +258,12 @@ impl Globals {
         credentials::find(&with_default_ports(&self.server))
     }
 
-    /// Returns the `--token` value, or else the token saved for this server or another of its hub.
+    /// Returns the `--token` value, or else the token saved for this server.
     fn login_token(&self) -> Result<Option<String>, Failure> {
         if self.token.is_some() {
             return Ok(self.token.clone());
         }
-        let login = match self.saved_login()? {
-            None => credentials::find_in_cluster(&with_default_ports(&self.server))?,
-            login => login,
-        };
-        Ok(login.map(|login| login.token))
+        Ok(self.saved_login()?.map(|login| login.token))
     }
 
     /// If `failure` is a permission error, appends advice such as how to log in. Returns other
@@ -436,13 +434,12 @@ impl Globals {
 /// Returns the sorted addresses of the hub's servers, or none if it has only one.
 pub fn cluster_addresses(client: &Client) -> Vec<String> {
     let mut addresses = client.server_info().servers;
-    // From another machine or through a tunnel, local addresses lead to a different program, which must
-    // not get the token.
-    let is_local = |addr: &str| link::is_loopback(&link::base_url(addr));
+    // Through a tunnel or NAT, the addresses lead to other programs, which must not get the token. Only
+    // `tls://` would keep it from them.
     let peer = client.socket_addrs().map(|(_, peer)| peer.to_string());
-    let is_peer = |addr: &String| Some(addr.trim_start_matches("tls://")) == peer.as_deref();
-    if !addresses.iter().any(|addr| is_local(addr) && is_peer(addr)) {
-        addresses.retain(|addr| !is_local(addr));
+    let is_direct = |addr: &String| Some(addr) == peer.as_ref() || *addr == client.addr();
+    if !addresses.iter().any(is_direct) {
+        addresses.retain(|addr| addr.starts_with("tls://"));
     }
     if addresses.len() < 2 {
         return Vec::new();

@@ -25,7 +25,7 @@ pub struct SavedLogin {
     /// the user has supplied it, and may also use it elsewhere.
     #[serde(default)]
     pub from_password: bool,
-    /// The addresses of the hub's servers at the last connection, if it has several.
+    /// The addresses of the hub's servers, when it last had several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster: Vec<String>,
 }
@@ -41,16 +41,14 @@ fn key(server: &str) -> &str {
 
 /// Returns the first login saved for any of the comma-separated `servers`.
 pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
-    let mut logins = load()?;
-    let mut servers = servers.split(',');
-    Ok(servers.find_map(|server| logins.remove(key(server))))
-}
-
-/// Returns a login whose [cluster](SavedLogin::cluster) includes any of the comma-separated `servers`.
-pub(crate) fn find_in_cluster(servers: &str) -> Result<Option<SavedLogin>, Failure> {
-    let is_named = |addr: &String| servers.split(',').any(|server| key(server) == addr);
-    let mut logins = load()?.into_values();
-    Ok(logins.find(|login| login.cluster.iter().any(is_named)))
+    let Some(dir) = config_dir() else {
+        return Ok(None);
+    };
+    let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
+    Ok(servers
+        .split(',')
+        .find_map(|server| logins.get(key(server)))
+        .cloned())
 }
 
 /// Sets the [cluster](SavedLogin::cluster) of the logins with this `token`. If that fails, the earlier
@@ -99,13 +97,6 @@ fn file_error(action: &str, dir: &Path, error: &io::Error) -> Failure {
         "cannot {action} the saved logins in {}: {error}",
         dir.join(LOGINS_FILE).display()
     ))
-}
-
-fn load() -> Result<Logins, Failure> {
-    let Some(dir) = config_dir() else {
-        return Ok(Logins::new());
-    };
-    read(&dir).map_err(|error| file_error("read", &dir, &error))
 }
 
 fn read(dir: &Path) -> io::Result<Logins> {

@@ -227,7 +227,7 @@ fn offline_message_is_not_consumed_by_one_shot_commands() {
 }
 
 #[test]
-fn saved_login_works_on_every_server_of_its_hub() {
+fn saved_login_fails_over_to_another_server_of_its_hub() {
     let mut cluster = Cluster::joined(2);
     let home = tempfile::tempdir().unwrap();
     let add = ["account", "add", "ann", "--admin"];
@@ -244,8 +244,9 @@ fn saved_login_works_on_every_server_of_its_hub() {
     without_server(&["login", &first], &format!("ann\n{PASSWORD}\n")).ok();
 
     cluster.kill(0);
-    let chosen = run_as_user(home.path(), cluster.hub(1), &["whois"], "");
-    for output in [without_server(&["whois"], ""), chosen] {
+    cluster.wait_joined();
+    for _ in 0..2 {
+        let output = without_server(&["whois"], "");
         assert!(output.ok().contains("account:      ann"), "{output:?}");
     }
     without_server(&["--server", &first, "whois"], "").failed(EXIT_NO_CONNECTION);
