@@ -1,10 +1,11 @@
 //! The `--file` and `--filename` options of `hubbub pub` and `hubbub msg`, and the texts that `hubbub sub`
 //! gets as files.
 
-use crate::commands::messaging::connection::RetryingConnection;
-use hubbub_client::{Client, Error, Message};
+use crate::commands::messaging::connection::{DEFAULT_TIMEOUT, RetryingConnection};
+use hubbub_client::{Client, Code, Error, Message};
 use hubbub_console::connect::Globals;
 use hubbub_console::exit::Failure;
+use hubbub_shared::clock;
 use hubbub_shared::encoding::lossy;
 use hubbub_shared::message::notification::{Attachment, FILE_PLACEHOLDER};
 use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
@@ -12,6 +13,7 @@ use serde_json::value::to_raw_value;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
 /// Returns the name of the attachment: the `--filename` value, or else one derived from `path`.
 pub(crate) fn file_name(path: &Path, explicit: Option<&str>) -> String {
@@ -68,8 +70,22 @@ pub(crate) async fn restore_long_text(client: &Client, message: &mut Message) ->
     };
     // A file that its sender has linked is elsewhere, and has no type.
     if (file.media_type.as_ref()).is_some_and(|media_type| media_type.starts_with("text/")) {
-        let content = client.download(&file).await?;
+        let content = download_patiently(client, &file).await?;
         message.data = to_raw_value(&lossy::decode(&content)).expect("text serializes to JSON");
     }
     Ok(())
+}
+
+/// Downloads a file, and retries for [`DEFAULT_TIMEOUT`] unless the hub says that it is gone.
+async fn download_patiently(client: &Client, file: &Attachment) -> Result<Vec<u8>, Error> {
+    let deadline = clock::now() + DEFAULT_TIMEOUT;
+    loop {
+        let result = client.download(file).await;
+        let is_gone =
+            matches!(&result, Err(Error::Rejected(error)) if error.code == Code::BadArgument);
+        if result.is_ok() || is_gone || clock::now() >= deadline {
+            return result;
+        }
+        async_io::Timer::after(Duration::from_secs(1)).await;
+    }
 }

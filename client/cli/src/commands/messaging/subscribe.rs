@@ -438,9 +438,6 @@ async fn print_to(
         };
         match item {
             Received::Message(mut message) => {
-                if format == OutputFormat::Raw {
-                    restore_long_text(client, &mut message).await?;
-                }
                 if let Some(checkpoint) = &mut subscriber.checkpoint {
                     if checkpoint.begin(&message).is_none() {
                         continue;
@@ -448,7 +445,9 @@ async fn print_to(
                     is_save_due = checkpoint.is_save_overdue();
                 }
                 let is_skipped = match format {
-                    OutputFormat::Raw => is_hidden_from_scripts(&message),
+                    OutputFormat::Raw => {
+                        is_hidden_from_scripts(&message) || !fetch_text(client, &mut message).await
+                    }
                     _ => message.deleted_by().is_some(),
                 };
                 if !is_skipped || is_for_people {
@@ -664,6 +663,18 @@ fn is_hidden_from_scripts(message: &Message) -> bool {
     message.deleted_by().is_some() || is_monitor_alert(&message.channel, message.headers.as_json())
 }
 
+/// Calls [`restore_long_text`]. Reports its failure, and then returns `false`.
+async fn fetch_text(client: &Client, message: &mut Message) -> bool {
+    let result = restore_long_text(client, message).await;
+    if let Err(error) = &result {
+        print_notice(&format!(
+            "{}: cannot fetch its text: {error}",
+            label(message)
+        ));
+    }
+    result.is_ok()
+}
+
 /// Runs the command for a message and returns `true` if it succeeded. A message that is hidden from
 /// scripts succeeds without running the command.
 async fn run_command(
@@ -675,11 +686,10 @@ async fn run_command(
     if is_hidden_from_scripts(&message) {
         return true;
     }
-    let label = label(&message);
-    if let Err(error) = restore_long_text(client, &mut message).await {
-        print_notice(&format!("{label}: cannot fetch its text: {error}"));
+    if !fetch_text(client, &mut message).await {
         return false;
     }
+    let label = label(&message);
 
     let data = match format {
         OutputFormat::Json => json::compact(message.data.get()).into_owned(),
