@@ -8,10 +8,6 @@ use hubbub_shared::clock;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a connection lasts before its retained will is stored. A device that connects for each
-/// reading thus causes no writes.
-const MIN_STORED_AGE: Duration = Duration::from_secs(60);
-
 /// The will of a connection that has ended while the server drains. That says nothing about the
 /// device, so the will stays stored until the device returns.
 pub(super) struct InterruptedWill {
@@ -61,7 +57,7 @@ impl Mqtt {
                 continue;
             };
             let age = will.retained_since.map(clock::since);
-            if will.job.is_none() && age >= Some(MIN_STORED_AGE) {
+            if will.job.is_none() && age.is_some_and(|age| wills.needs_job(age)) {
                 let json = serde_json::to_string(&session.pending_will(will.clone()));
                 will.job = Some(json.expect("a will serializes to JSON").into());
             }

@@ -183,7 +183,7 @@ pub fn summaries(sql: &mut dyn Sql, channels: &[String]) -> Result<Vec<RetainedS
 }
 
 /// Returns the time of each channel's last update or logged deletion.
-fn last_updates(
+pub(crate) fn last_updates(
     sql: &mut dyn Sql,
     channels: &[String],
 ) -> Result<HashMap<String, Timestamp>, Error> {

@@ -10,6 +10,7 @@ use super::reading::Reading;
 use super::readings::{Arrival, Readings};
 use super::record;
 use crate::context::{Result, Server, SqlResult};
+use crate::mqtt::db::retained;
 use crate::mqtt::db::sessions::WILLS;
 use crate::paging::delivery::Wakeups;
 use async_lock::Mutex;
@@ -23,14 +24,19 @@ use hubbub_store::queue::{self, NewJob};
 use hubbub_store::{HubLock, SqlExt};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// The shortest time between two saves, because each looks at all connections.
+/// The shortest time between two saves, for each [`BATCH`] of wills, because each save looks at all.
 const SAVE_PAUSE: Duration = Duration::from_millis(50);
 /// How often a server looks for the wills that others have left behind.
 const ORPHAN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long any device may take to reconnect. After a power cut, its router must start first.
 const RECONNECT_TIME: Duration = Duration::from_secs(300);
+/// How long a connection lasts before its retained will is stored.
+const MIN_STORED_AGE: Duration = Duration::from_secs(60);
+/// The number of wills that one transaction stores.
+const BATCH: usize = 500;
 
 #[derive(Clone, PartialEq)]
 struct Will {
@@ -46,9 +52,16 @@ type Wills = BTreeMap<String, Will>;
 pub struct StoredWills<'a> {
     server: &'a Server,
     wills: Wills,
+    may_have_orphans: bool,
 }
 
 impl StoredWills<'_> {
+    /// Returns `true` if the retained will of a connection of this `age` needs a job. A device that
+    /// connects for each reading thus causes no writes, but one that returns replaces its orphan at once.
+    pub fn needs_job(&self, age: Duration) -> bool {
+        self.may_have_orphans || age >= MIN_STORED_AGE
+    }
+
     /// Adds the will of a client, if a monitor has conditions on its channel, or it has a `job` for the
     /// queue [`WILLS`]. Once its server has gone, the client gets at least `wait` to return.
     pub fn add(
@@ -83,6 +96,7 @@ pub struct WillStore {
     /// What the database has. The lock keeps the saves in order.
     stored: Mutex<Wills>,
     changed: Event,
+    may_have_orphans: AtomicBool,
 }
 
 impl WillStore {
@@ -91,6 +105,7 @@ impl WillStore {
             server,
             stored: Mutex::default(),
             changed: Event::new(),
+            may_have_orphans: AtomicBool::new(false),
         }
     }
 
@@ -111,6 +126,7 @@ impl WillStore {
         let mut current = StoredWills {
             server,
             wills: Wills::new(),
+            may_have_orphans: self.may_have_orphans.load(Ordering::Relaxed),
         };
         collect(&mut current);
         if current.wills != *stored {
@@ -132,9 +148,12 @@ impl WillStore {
             let is_saved = self.save(&collect).await.is_ok();
             if clock::now() >= next_search {
                 orphans.search(server, is_saved).await;
+                self.may_have_orphans
+                    .store(orphans.may_exist, Ordering::Relaxed);
                 next_search = rt::next_tick(ORPHAN_INTERVAL);
             }
-            let pause_end = clock::now() + SAVE_PAUSE;
+            let batches = 1 + self.stored.lock().await.len() / BATCH;
+            let pause_end = clock::now() + SAVE_PAUSE * batches as u32;
             rt::timeout_at(next_search, changed).await;
             rt::sleep(pause_end.saturating_duration_since(clock::now())).await;
         }
@@ -187,27 +206,38 @@ fn linked_peers(server: &Server) -> Vec<String> {
 
 /// Changes this server's wills from `old` to `new`. Fails with `storage`.
 async fn write_changes(server: &Server, old: &Wills, new: &Wills) -> Result<()> {
-    let gone = Vec::from_iter(old.keys().filter(|key| !new.contains_key(*key)).cloned());
-    let mut changed = new.clone();
-    changed.retain(|channel, will| old.get(channel) != Some(will));
-    let peer = server.cluster.id.to_string();
-    let write = server.store.transact_without_fsync(move |sql| {
-        let sql = sql.lock_hub()?;
-        let delete = "DELETE FROM monitor_will WHERE peer = $1 AND channel = ANY($2)";
-        sql.execute(delete, &[&peer, &gone])?;
-        let upsert = "INSERT INTO monitor_will (channel, peer, payload, wait_ms, job)
-            VALUES ($1, $2, $3, $4, $5) ON CONFLICT (channel)
-            DO UPDATE SET peer = $2, payload = $3, wait_ms = $4, job = $5, orphaned_ms = NULL";
-        for (channel, will) in &changed {
-            let job = will.job.as_deref();
-            sql.send(
-                upsert,
-                &[channel, &peer, &will.payload, &will.wait_ms, &job],
-            )?;
+    let mut gone = Vec::from_iter(old.keys().filter(|key| !new.contains_key(*key)).cloned());
+    let mut changed = Vec::new();
+    for (channel, will) in new {
+        if old.get(channel) != Some(will) {
+            changed.push((channel.clone(), will.clone()));
         }
-        Ok(())
-    });
-    write.await
+    }
+    loop {
+        let gone = std::mem::take(&mut gone);
+        let batch = changed.split_off(changed.len().saturating_sub(BATCH));
+        if gone.is_empty() && batch.is_empty() {
+            return Ok(());
+        }
+        let peer = server.cluster.id.to_string();
+        let write = server.store.transact_without_fsync(move |sql| {
+            let sql = sql.lock_hub()?;
+            let delete = "DELETE FROM monitor_will WHERE peer = $1 AND channel = ANY($2)";
+            sql.send(delete, &[&peer, &gone])?;
+            let upsert = "INSERT INTO monitor_will (channel, peer, payload, wait_ms, job)
+                VALUES ($1, $2, $3, $4, $5) ON CONFLICT (channel)
+                DO UPDATE SET peer = $2, payload = $3, wait_ms = $4, job = $5, orphaned_ms = NULL";
+            for (channel, will) in &batch {
+                let job = will.job.as_deref();
+                sql.send(
+                    upsert,
+                    &[channel, &peer, &will.payload, &will.wait_ms, &job],
+                )?;
+            }
+            Ok(())
+        });
+        write.await?;
+    }
 }
 
 /// Notes the wills of the servers that are not `linked`. If it `may_judge`, also publishes or judges
@@ -270,13 +300,13 @@ fn take_due_orphans(sql: &mut dyn HubLock) -> SqlResult<Vec<(String, String, Opt
             AND peer NOT IN (SELECT id FROM peer WHERE renewed_ms > now_ms() - 60000)
         RETURNING channel, payload, job, orphaned_ms";
     let orphans: Vec<(String, String, Option<String>, Timestamp)> = sql.query(delete, &[])?;
+    let channels = Vec::from_iter(orphans.iter().map(|(channel, ..)| channel.clone()));
+    let retained_at = retained::last_updates(sql, &channels)?;
     let mut due = Vec::new();
     for (channel, payload, job, orphaned_at) in orphans {
         let reported_at = db::find(sql, &channel)?.and_then(|row| row.state.success_at);
-        let select = "SELECT updated_ms FROM mqtt_retained WHERE channel = $1";
-        let retained_at = sql.query_opt(select, &[&channel])?;
         // Without a job, the retained message may be the will itself, from a stopping server.
-        let replaced_at = job.as_ref().and(retained_at);
+        let replaced_at = job.as_ref().and(retained_at.get(&channel).copied());
         if reported_at.max(replaced_at) < Some(orphaned_at) {
             due.push((channel, payload, job));
         }
