@@ -270,6 +270,9 @@ impl AlertContent {
     }
 }
 
+/// The header with the web client's random ID of a message.
+const TYPED_ID: &str = "typed-id";
+
 /// Returns the headers of the tombstone of the message `old`, which `by` has deleted.
 pub(crate) fn tombstone_headers(
     id: MessageId,
@@ -287,6 +290,10 @@ pub(crate) fn tombstone_headers(
     headers.append("event", "message_delete");
     headers.append("sequence", &sequence);
     headers.append(DELETED_BY, by.as_str());
+    // By this, a web client that has missed the reply knows that it must not send the message again.
+    if let Some(typed_id) = old_headers.get(TYPED_ID) {
+        headers.append(TYPED_ID, &typed_id);
+    }
     headers
 }
 
