@@ -36,16 +36,23 @@ pub(super) async fn send_notices(server: Arc<Server>, notices: Receiver<ItemBuf<
 
         let notice = compose(message);
         let mut failed = attempt(&server, &notice, recipients(&server)).await;
-        for delay_s in FIRST_DELAYS_S.into_iter().chain(repeat_n(60, 24 * 60)) {
-            if failed.is_empty() {
+        let delays_s = FIRST_DELAYS_S.into_iter().chain(repeat_n(60, 24 * 60));
+        for (retry, delay_s) in delays_s.enumerate() {
+            // A call or a text message that has timed out may have been sent, and costs money.
+            failed.retain(|(destination, _)| {
+                retry < FIRST_DELAYS_S.len() || !destination.target.is_paid()
+            });
+            let Some(pause) = failed.iter().map(|(_, pause)| *pause).min() else {
                 break;
-            }
-            let retry_at = clock::now() + Duration::from_secs(delay_s);
+            };
+            let retry_at = clock::now() + pause.max(Duration::from_secs(delay_s));
             next = rt::timeout_at(retry_at, notices.recv()).await;
             if next.is_some() {
                 break;
             }
-            failed = attempt(&server, &notice, failed).await;
+            let mut remaining = recipients(&server);
+            remaining.retain(|current| failed.iter().any(|(earlier, _)| earlier.id == current.id));
+            failed = attempt(&server, &notice, remaining).await;
         }
     }
 }
@@ -79,12 +86,13 @@ fn recipients(server: &Server) -> Vec<Arc<Destination>> {
     destinations.cloned().collect()
 }
 
-/// Sends a notice once to each of the `destinations`. Returns those whose failure may be temporary.
+/// Sends a notice once to each of the `destinations`. Returns those whose failure may be temporary,
+/// each with the pause that it has asked for.
 async fn attempt(
     server: &Server,
     notice: &OutboundMessage,
     destinations: Vec<Arc<Destination>>,
-) -> Vec<Arc<Destination>> {
+) -> Vec<(Arc<Destination>, Duration)> {
     let send = |destination: Arc<Destination>| async move {
         let scope = DeliveryScope::Transient;
         let sent = server.send_notification(destination.clone(), notice.clone(), scope);
@@ -92,7 +100,10 @@ async fn attempt(
         if outcome.verdict != Verdict::Accepted {
             log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
         }
-        matches!(outcome.verdict, Verdict::Retry(_)).then_some(destination)
+        match outcome.verdict {
+            Verdict::Retry(pause) => Some((destination, pause.unwrap_or_default())),
+            _ => None,
+        }
     };
     let attempts = stream::iter(destinations).map(send);
     let failures = attempts.buffer_unordered(NOTICE_CONCURRENCY);
