@@ -9,6 +9,7 @@ simulate!(
     alert_stays_ahead_of_the_backlog_of_a_busy_target,
     backlog_of_a_deleted_route_becomes_dead_letters,
     dropped_messages_are_counted,
+    admins_learn_of_a_receiver_that_keeps_refusing,
     message_outlasts_the_restart_of_a_receiver_behind_a_gateway,
     edited_route_keeps_its_backlog_and_what_is_not_named,
     database_outage_stops_routes_but_not_live_delivery,
@@ -147,6 +148,19 @@ fn message_outlasts_the_restart_of_a_receiver_behind_a_gateway(world: &World) {
         f.respond(&hook, Response::OK);
         assert_eq!(f.next(&hook).id(), refused.id());
     }
+}
+
+fn admins_learn_of_a_receiver_that_keeps_refusing(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = f.contact("root", "phone", "");
+    let hook = f.webhook("ops", "ci", "");
+    f.respond(&hook, Response::Status(404));
+    f.run("publish ops hello");
+    world.advance(5 * MINUTE);
+    assert_eq!(f.sent(&phone), NOTHING);
+    world.advance(10 * MINUTE);
+    let sent = f.sent(&phone);
+    assert!(sent.len() == 1 && sent[0].contains("404"), "{sent:?}");
 }
 
 fn edited_route_keeps_its_backlog_and_what_is_not_named(world: &World) {

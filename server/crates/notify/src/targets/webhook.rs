@@ -42,7 +42,10 @@ impl Notifier for Webhook {
         let response = attempt.post(&self.0, &headers, &body)?;
         Ok(match response.status.as_u16() {
             // A gateway answers like this while the receiver restarts, or its secret is replaced.
-            401 | 403 | 404 => response.with_verdict(Verdict::Retry(None)),
+            401 | 403 | 404 => SendOutcome {
+                is_outage: false,
+                ..response.with_verdict(Verdict::Retry(None))
+            },
             _ => response.outcome(),
         })
     }

@@ -39,6 +39,9 @@ const FAST_BACKOFF_S: [u64; 4] = [5, 15, 30, MAX_PAGE_PAUSE.as_secs()];
 const FAST_RETRY_PRIORITY: u8 = 4;
 /// The admins are told of a destination that will delay a page by at least this long.
 const OVERDUE: Duration = Duration::from_secs(30);
+/// How long a target may temporarily refuse a notification before that is reported, as during a
+/// deployment or with greylisting.
+const MAX_UNREPORTED_REFUSAL_MS: i64 = 10 * 60_000;
 /// A page is retried as long as its alert is open. Any other delivery is retried until it has had
 /// this many attempts and has reached [`MIN_RETRY_PERIOD_MS`].
 const MIN_ATTEMPTS: u32 = BACKOFF_S.len() as u32 + 24;
@@ -376,7 +379,11 @@ impl<'a> Recorder<'a> {
         // The jobs of a target that refuses all take turns, so each has few attempts.
         let has_had_attempts = is_refused || attempt.attempts >= MIN_ATTEMPTS;
         let is_expired = has_had_attempts && age_ms >= MIN_RETRY_PERIOD_MS;
-        if is_refused && !must_arrive {
+        // A target that answers, but keeps refusing, will not mend itself.
+        let keeps_refusing = matches!(outcome.verdict, Verdict::Retry(_))
+            && !outcome.is_outage
+            && age_ms >= MAX_UNREPORTED_REFUSAL_MS;
+        if (is_refused || keeps_refusing) && !must_arrive {
             self.report_failure_once(&attempt.destination, error)?;
         }
         match outcome.verdict {
