@@ -11,7 +11,7 @@ simulate!(
     probe_needs_two_good_checks,
     alert_that_returns_takes_longer_to_resolve,
     setting_the_clock_changes_no_tolerance,
-    setting_the_clock_forward_pages_nobody_early,
+    setting_the_clock_forward_escalates_but_neither_repeats_nor_ends_a_delay,
     downtime_is_no_evidence_against_a_site,
     job_stays_down_when_its_alert_is_resolved_by_hand,
 );
@@ -111,16 +111,20 @@ fn setting_the_clock_changes_no_tolerance(world: &World) {
     assert_eq!(f.unresolved().len(), 3);
 }
 
-fn setting_the_clock_forward_pages_nobody_early(world: &World) {
+fn setting_the_clock_forward_escalates_but_neither_repeats_nor_ends_a_delay(world: &World) {
     let mut f = Fixture::start(world.hub());
     let hooks = f.escalation("ops", "repeat=10m", [("0s", "first"), ("10m", "second")]);
+    let [patient] = f.escalation("lab", "repeat=1d", [("10m", "patient")]);
     f.run("alert open ops fire");
+    f.run("alert open lab warm");
     world.advance(5 * SECOND);
     world.jump_clock(3700);
-    world.fast_forward(9 * MINUTE);
-    assert_eq!(hooks.each_ref().map(|hook| f.sent(hook).len()), [1, 0]);
-    world.advance(MINUTE + 5 * SECOND);
+    world.advance(10 * SECOND);
     assert_eq!(hooks.each_ref().map(|hook| f.sent(hook).len()), [1, 1]);
+    world.fast_forward(9 * MINUTE);
+    assert_eq!(f.sent(&patient), NOTHING);
+    world.advance(MINUTE + 5 * SECOND);
+    assert_eq!(f.sent(&patient).len(), 1);
 }
 
 fn downtime_is_no_evidence_against_a_site(world: &World) {

@@ -183,13 +183,17 @@ pub(crate) fn outages_since(
 }
 
 /// Corrects the stored times after the clock was set forward by `step_ms`, so that no tolerance ends
-/// and no alert pages early.
+/// and no page is repeated early. An alert that has paged still escalates: a suspended machine sees such
+/// a step too, and its page has then really gone unanswered.
 fn advance(sql: &mut dyn HubLock, now: Timestamp, step_ms: i64) -> Result<(), Error> {
     monitors::clock_step::shift(sql, step_ms)?;
     let stepped_at = now.sub_ms(step_ms);
     for statement in [
         "UPDATE alert SET paging_since_ms = paging_since_ms + $2
-            WHERE resolved_ms IS NULL AND acked_ms IS NULL AND paging_since_ms BETWEEN 1 AND $1",
+            WHERE resolved_ms IS NULL AND acked_ms IS NULL AND paging_since_ms BETWEEN 1 AND $1
+                AND NOT EXISTS (SELECT 1 FROM alert_delivery
+                    WHERE alert_delivery.alert = alert.id AND alert_delivery.round = alert.round
+                        AND policy IS NOT NULL)",
         "UPDATE alert SET acked_until_ms = acked_until_ms + $2
             WHERE resolved_ms IS NULL AND acked_ms <= $1",
         "UPDATE alert_delivery SET updated_ms = updated_ms + $2
