@@ -127,12 +127,18 @@ fn burst_notifies_only_if_it_stays_unread(world: &World) {
     let changes = ann.call("conversations").json()["changes"].clone();
     ann.call_json(json!({"op": "subscribe", "channel": changes}))
         .ok();
+    let token = f.token("root");
+    let mut pipe = f.hub.socket();
+    pipe.send(format!("login {token}\n"));
+    world.advance(SECOND);
 
     for is_reading in [true, false] {
         for _ in 0..12 {
             for _ in 0..8 {
                 f.run("publish ops chat");
             }
+            // These arrive as one batch.
+            pipe.send("publish ops line\n".repeat(40));
             world.advance(SECOND);
             if is_reading {
                 ann.call("read ops").ok();
@@ -141,7 +147,7 @@ fn burst_notifies_only_if_it_stays_unread(world: &World) {
         world.advance(MINUTE);
         let requests = Receiver.take(&phone.path);
         let counts = (requests.iter()).map(|sent| 1 + sent.json()["more"].as_u64().unwrap_or(0));
-        assert_eq!(counts.sum::<u64>(), if is_reading { 0 } else { 96 });
+        assert_eq!(counts.sum::<u64>(), if is_reading { 0 } else { 12 * 48 });
     }
 }
 

@@ -4,7 +4,7 @@
 use super::DeliveryService;
 use super::db::destinations::DestinationId;
 use super::destination::{Destination, Purpose};
-use super::job::{self, DeliveryJob, EncodedDelivery, JobSubject};
+use super::job::{self, DeliveryJob, EncodedDelivery, JobSubject, Span};
 use super::table::DeliveryTable;
 use super::updates::{Updates, set_topic_key};
 use super::wakeups::Wakeups;
@@ -52,10 +52,16 @@ impl PendingDelivery<'_> {
     /// Collapses a newer delivery and this one into whichever has the higher priority.
     fn absorb(&mut self, newer: Self) {
         let more = self.delivery.more + 1;
+        // A batch is in one channel, and is queued at one time.
+        let span = Span {
+            since: newer.delivery.message.at,
+            last: newer.delivery.message.id,
+        };
         if newer.priority >= self.priority {
             *self = newer;
         }
         self.delivery.more = more;
+        self.delivery.span = Some(span);
     }
 }
 
