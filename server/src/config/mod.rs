@@ -241,7 +241,7 @@ impl Resolver {
             ports.extend(domain::https_listener(listen.value).map(|addr| ("https", addr)));
         }
         let domains = acme.map(|acme| acme.domains).unwrap_or_default();
-        let web = self.web(&domains, listen.value);
+        let web = self.web(&domains, listen.value, insecure);
         let proxy_protocol = self.get(options::PROXY_PROTOCOL);
         let watchdog = self.get(options::WATCHDOG);
         let legacy = self.legacy(insecure);

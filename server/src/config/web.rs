@@ -7,7 +7,12 @@ use std::net::SocketAddr;
 
 impl Resolver {
     /// Resolves the HTTP options. `domains` are the names of `--domain`.
-    pub(super) fn web(&mut self, domains: &[String], listen: SocketAddr) -> WebConfig {
+    pub(super) fn web(
+        &mut self,
+        domains: &[String],
+        listen: SocketAddr,
+        is_insecure: bool,
+    ) -> WebConfig {
         let base_url = match domains.first() {
             Some(name) => Some(self.get_or(options::BASE_URL, domain::base_url(name, listen))),
             None => self.get_optional(options::BASE_URL),
@@ -19,7 +24,7 @@ impl Resolver {
             default_channels: self.get(options::DEFAULT_CHANNELS),
             allow_origin: self.get(options::ALLOW_ORIGIN),
             trusted_proxies: self.get(options::TRUSTED_PROXY),
-            is_insecure: self.get(options::INSECURE),
+            is_insecure,
             max_attachment_bytes: self.get(options::FILES),
         }
     }

@@ -203,12 +203,18 @@ fn first_account_disables_anonymous_access_on_unconnected_server() {
 
 #[test]
 fn proxy_does_not_expose_a_hub_without_accounts() {
-    let status = |hub: &Hub, addr: &str| {
-        let forwarded = format!("X-Forwarded-For: {addr}");
-        ["POST /ops", "GET /ops/json?poll=1"].map(|line| hub.http(line, &[&forwarded], "").status)
+    let status = |hub: &Hub, header: &str| {
+        ["POST /ops", "GET /ops/json?poll=1"].map(|line| hub.http(line, &[header], "").status)
     };
-    let hub = Hub::start();
-    assert_eq!(status(&hub, "203.0.113.9"), [403; 2]);
-    assert_eq!(status(&hub, "127.0.0.1"), [200; 2]);
-    assert_eq!(status(&Hub::with(["--insecure"]), "203.0.113.9"), [200; 2]);
+    let hub = Hub::with(["--trusted-proxy", "none"]);
+    let insecure = Hub::with(["--insecure"]);
+    for header in [
+        "X-Forwarded-For: 203.0.113.9",
+        "X-Real-IP: 203.0.113.9",
+        r#"Forwarded: proto=https;for="[2001:db8::1]:4711""#,
+    ] {
+        assert_eq!(status(&hub, header), [403; 2], "{header}");
+        assert_eq!(status(&insecure, header), [200; 2], "{header}");
+    }
+    assert_eq!(status(&hub, "X-Forwarded-For: 127.0.0.1"), [200; 2]);
 }

@@ -279,8 +279,7 @@ impl HttpSession {
         let is_authenticated = self.is_authenticated();
         if !is_authenticated && !origin::is_public(request) {
             origin::check(web, request, server.access.has_any_permission(None, None))?;
-            let is_remote = forwarded.is_some_and(|addr| !addr.is_loopback());
-            if is_remote && server.access.is_open() && !web.is_insecure {
+            if server.access.is_open() && !web.is_insecure && proxy::is_from_elsewhere(request) {
                 let message = "this hub has no accounts, so it serves only its own machine; start it \
                                with --base-url and its public address, and create an admin";
                 return Err(HttpError::new(40301, message));

@@ -30,6 +30,19 @@ pub(crate) fn forwarded_for(
     client_addr
 }
 
+/// Returns `true` if any proxy says that it has forwarded a request from another machine. That claim
+/// only restricts, so it needs no trust.
+pub(crate) fn is_from_elsewhere(request: &HttpRequest<'_>) -> bool {
+    let header = |name| request.last_header(name).unwrap_or_default();
+    let listed = ["x-forwarded-for", "x-real-ip"].map(|name| header(name).split(','));
+    // RFC 7239, section 5.2.
+    let pairs = header("forwarded").split([',', ';']);
+    let named = pairs.filter_map(|pair| pair.trim().strip_prefix("for="));
+    let entries = listed.into_iter().flatten().chain(named);
+    let mut addresses = entries.filter_map(|entry| parse(entry.trim_matches('"')));
+    addresses.any(|addr| !addr.is_loopback())
+}
+
 /// Parses an IP address, ignoring the port that some proxies append.
 fn parse(entry: &str) -> Option<IpAddr> {
     let entry = entry.trim();
