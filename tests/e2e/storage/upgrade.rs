@@ -192,7 +192,7 @@ fn servers_are_upgraded_by_restarting_them_in_turn(storage: &Storage) {
         Some(_) => ("SELECT version FROM hub", "UPDATE hub SET version = 113"),
         None => ("PRAGMA user_version", "PRAGMA user_version = 113"),
     };
-    assert_eq!(storage.sql(select), ["120"], "undo the new migration below");
+    assert_eq!(storage.sql(select), ["121"], "undo the new migration below");
     storage.sql(update);
 
     alpha.terminate();

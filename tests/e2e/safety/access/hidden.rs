@@ -98,7 +98,6 @@ fn lists_name_only_people_whom_the_caller_may_look_up() {
         "people",
         "policies",
         "rotations",
-        "schedules",
         "silences",
         "topic ops.db",
         "who ops.db",
