@@ -233,7 +233,7 @@ fn bare_inserts_are_a_limit_and_not_a_competitor() {
     let crash = Err(anyhow::anyhow!("crashed"));
     add_outcome(&mut report, "postgres-64", "hubbub-postgres", &crash);
     let page = page::render(PUBLISHED.to_owned(), &report).unwrap();
-    assert!(page.contains("Hubbub loses in 1 of the 1 rows"));
+    assert!(page.contains("Hubbub loses in 2 of the 2 rows"));
     assert!(chart::chart(&report).unwrap().contains("Hubbub failed"));
 }
 

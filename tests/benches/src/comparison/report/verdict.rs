@@ -11,11 +11,8 @@ const TIE: f64 = 0.995;
 
 /// How one configuration of the hub compares with the best other server in one row.
 pub(super) struct Verdict<'a> {
-    pub hub: &'a Entry,
     pub best: &'a Entry,
-    /// The metric in which the hub does worst.
-    pub metric: Metric,
-    /// How many times better the hub is. Below 1, it loses.
+    /// How many times better the hub is, in the metric in which it does worst. Below 1, it loses.
     pub ratio: f64,
 }
 
@@ -59,12 +56,7 @@ impl RowResults {
     ) -> Option<Verdict<'a>> {
         let compare = |metric| {
             let (ratio, best) = self.ratio_among(hub, metric, &is_compared)?;
-            Some(Verdict {
-                hub,
-                best,
-                metric,
-                ratio,
-            })
+            Some(Verdict { best, ratio })
         };
         match (compare(Metric::Value), compare(Metric::Cpu)) {
             // A rate that the load generator limited says nothing about the server.
