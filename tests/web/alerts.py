@@ -24,7 +24,7 @@ command, audit = commander(HUB, OPERATOR_TOKEN), auditor(*sys.argv[3:])
 class Receiver(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         self.rfile.read(int(self.headers["Content-Length"]))
-        self.send_response({"/missing": 404, "/gone": 410}.get(self.path, 202))
+        self.send_response({"/rejecting": 400, "/gone": 410}.get(self.path, 202))
         self.end_headers()
 
     def log_message(self, *_):
