@@ -58,7 +58,7 @@ def route_is_edited_and_resumed(page):
         click(page, "Save")
         expect(page.locator(".record")).to_contain_text(re.compile("Untested.*High priority and above"))
 
-    lead_to("missing")
+    lead_to("rejecting")
     command("publish", channel="ops", data="lost", headers={"priority": "5"})
     expect(page.locator(".record")).to_contain_text(re.compile("Failing.*1 not sent"))
     lead_to("gone")

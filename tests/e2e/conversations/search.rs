@@ -22,17 +22,26 @@ on_every_store!(
     index_keeps_every_message_that_matches,
 );
 
+/// Publishes a message that has the words of "connection refused", but not the phrase. Returns its ID.
+///
+/// A few dozen use up the budget of a request. Their bulk is a header, which counts but is not split
+/// into words: a debug build would take seconds for that.
+fn publish_near_miss(client: &mut Client, channel: &str) -> String {
+    let reply = client.call_json(json!({
+        "op": "publish", "channel": channel, "data": "connection was refused",
+        "headers": {"padding": "x".repeat(60_000)},
+    }));
+    text(&reply.json()["id"])
+}
+
 fn long_search_is_split_at_readable_messages(storage: &Storage) {
-    wait::allow_long_operations();
     let mut team = Team::start(storage, 1);
     let mut ann = team.add("ann");
     team.run("account add eve can=read=ops");
     let mut eve = team.login("eve", 0);
     team.run("create ops keep=30d");
-    // Long messages use up the budget of a request in a few dozen.
-    let near_miss = format!("connection was refused {}", "x".repeat(60_000));
     publish(&mut ann, "ops", "connection refused");
-    let ids = Vec::from_iter((0..80).map(|_| publish(&mut ann, "ops", &near_miss)));
+    let ids = Vec::from_iter((0..80).map(|_| publish_near_miss(&mut ann, "ops")));
 
     let mut pages = || {
         let mut pages = Vec::new();
@@ -56,7 +65,7 @@ fn long_search_is_split_at_readable_messages(storage: &Storage) {
     assert_eq!(last, &["connection refused"]);
 
     for _ in 0..90 {
-        publish(&mut ann, "secret", &near_miss);
+        publish_near_miss(&mut ann, "secret");
     }
     assert_eq!(pages(), alone);
 }
@@ -65,10 +74,9 @@ fn long_search_is_split_at_readable_messages(storage: &Storage) {
 fn clients_go_on_after_an_empty_page() {
     let hub = Hub::with(["--keep", "ops=30d"]);
     let mut client = hub.client(Encoding::Json);
-    let near_miss = format!("connection was refused {}", "x".repeat(60_000));
     publish(&mut client, "ops", "connection refused by db7");
     for _ in 0..80 {
-        publish(&mut client, "ops", &near_miss);
+        publish_near_miss(&mut client, "ops");
     }
 
     let phrase = "\"connection refused\"";
