@@ -455,12 +455,14 @@ export class MonitorForm {
       const check = this.#check;
       return check?.key === this.#checkKey && line("Right now", renderPreview(check.reply));
     }
-    const args = argumentsOf(this.#draft);
-    const isComplete = args.channel && this.#draft.conditions.some(({ limit }) => limit.trim());
+    // This draft may be shelved and taken up again while the request waits.
+    const draft = this.#draft;
+    const args = argumentsOf(draft);
+    const isComplete = args.channel && draft.conditions.some(({ limit }) => limit.trim());
     const { value, error } = this.#verdict.follow([args, freshness(this.#state)], async () => {
       if (!isComplete || this.#mistake) return null;
       await new Promise((resolve) => setTimeout(resolve, VERDICT_DELAY_MS));
-      const isCurrent = JSON.stringify(args) === JSON.stringify(argumentsOf(this.#draft));
+      const isCurrent = JSON.stringify(args) === JSON.stringify(argumentsOf(draft));
       return isCurrent ? this.#actions.delivery.tryMonitor(args) : null;
     });
     if (error) return line("Right now", h("p", {}, status("bad", error)));
