@@ -101,6 +101,27 @@ fn next_run_fetches_what_the_previous_one_could_not() {
 
 #[test]
 #[ignore = "slow system test"]
+fn next_run_gets_a_long_text_that_could_not_be_downloaded() {
+    let hub = Hub::start();
+    let state = tempfile::tempdir().unwrap();
+    let text = "x".repeat(100_000);
+    // The relay serves no second connection, which a download needs.
+    let relay = lossy_relay(&hub, |_| false);
+    let first = start_subscriber(&relay, state.path(), &["--resume", "mailer"]);
+    publish(&hub, 1..=1);
+    hub.http("POST /ops", &[], &text).ok();
+    publish(&hub, 2..=2);
+    wait::allow_long_operations();
+    let first = first.finish();
+    assert!(first.code != Some(0) && first.stdout == "1\n", "{first:?}");
+
+    let args = ["--resume", "mailer", "--count", "2"];
+    let second = start_subscriber(&hub.addr().to_string(), state.path(), &args);
+    assert!(second.finish().ok() == format!("{text}\n2\n"));
+}
+
+#[test]
+#[ignore = "slow system test"]
 fn subscriber_gets_what_its_paused_server_missed() {
     let cluster = Cluster::with(2, |_, builder| builder.default_peer_timeout());
     cluster.wait_joined();

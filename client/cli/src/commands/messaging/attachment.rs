@@ -81,11 +81,14 @@ async fn download_patiently(client: &Client, file: &Attachment) -> Result<Vec<u8
     let deadline = clock::now() + DEFAULT_TIMEOUT;
     loop {
         let result = client.download(file).await;
-        let is_gone =
-            matches!(&result, Err(Error::Rejected(error)) if error.code == Code::BadArgument);
-        if result.is_ok() || is_gone || clock::now() >= deadline {
+        if result.as_ref().err().is_none_or(is_gone) || clock::now() >= deadline {
             return result;
         }
         async_io::Timer::after(Duration::from_secs(1)).await;
     }
+}
+
+/// Returns `true` if a download has failed because the hub no longer has the file.
+pub(crate) fn is_gone(error: &Error) -> bool {
+    matches!(error, Error::Rejected(error) if error.code == Code::BadArgument)
 }

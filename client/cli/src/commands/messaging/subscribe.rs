@@ -6,7 +6,7 @@
 //! With both `--group` and `--exec`, messages are *jobs*: the hub redelivers a job unless it is
 //! acknowledged within the ack timeout.
 
-use crate::commands::messaging::attachment::restore_long_text;
+use crate::commands::messaging::attachment::{is_gone, restore_long_text};
 use crate::commands::messaging::checkpoint::{self, Checkpoint};
 use crate::commands::messaging::exec::{self, ShellCommand};
 use crate::commands::messaging::shutdown::{self, Shutdown};
@@ -438,18 +438,27 @@ async fn print_to(
         };
         match item {
             Received::Message(mut message) => {
+                let is_skipped = match format {
+                    OutputFormat::Raw if is_hidden_from_scripts(&message) => true,
+                    OutputFormat::Raw => match fetch_text(client, &mut message).await {
+                        Err(error) if !is_gone(&error) => {
+                            // Save the position before this message, so that the next run gets it.
+                            flush(out, subscriber)?;
+                            if let Some(mut checkpoint) = subscriber.checkpoint.take() {
+                                checkpoint.save();
+                            }
+                            return Err(error.into());
+                        }
+                        result => result.is_err(),
+                    },
+                    _ => message.deleted_by().is_some(),
+                };
                 if let Some(checkpoint) = &mut subscriber.checkpoint {
                     if checkpoint.begin(&message).is_none() {
                         continue;
                     }
                     is_save_due = checkpoint.is_save_overdue();
                 }
-                let is_skipped = match format {
-                    OutputFormat::Raw => {
-                        is_hidden_from_scripts(&message) || !fetch_text(client, &mut message).await
-                    }
-                    _ => message.deleted_by().is_some(),
-                };
                 if !is_skipped || is_for_people {
                     print_message(out, &message)?;
                 }
@@ -663,16 +672,15 @@ fn is_hidden_from_scripts(message: &Message) -> bool {
     message.deleted_by().is_some() || is_monitor_alert(&message.channel, message.headers.as_json())
 }
 
-/// Calls [`restore_long_text`]. Reports its failure, and then returns `false`.
-async fn fetch_text(client: &Client, message: &mut Message) -> bool {
+/// Calls [`restore_long_text`], and reports its failure.
+async fn fetch_text(client: &Client, message: &mut Message) -> Result<(), Error> {
     let result = restore_long_text(client, message).await;
-    if let Err(error) = &result {
+    result.inspect_err(|error| {
         print_notice(&format!(
             "{}: cannot fetch its text: {error}",
             label(message)
         ));
-    }
-    result.is_ok()
+    })
 }
 
 /// Runs the command for a message and returns `true` if it succeeded. A message that is hidden from
@@ -686,8 +694,9 @@ async fn run_command(
     if is_hidden_from_scripts(&message) {
         return true;
     }
-    if !fetch_text(client, &mut message).await {
-        return false;
+    if let Err(error) = fetch_text(client, &mut message).await {
+        // Retrying cannot bring the file back. A job still has to become a dead letter.
+        return is_gone(&error) && message.delivery.is_none();
     }
     let label = label(&message);
 
