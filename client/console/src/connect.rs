@@ -16,7 +16,7 @@ use hubbub_shared::{DEFAULT_CLIENT_ADDR, DEFAULT_CLIENT_PORT, host};
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::io::ErrorKind;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use url::Url;
@@ -433,13 +433,28 @@ impl Globals {
 
 /// Returns the sorted addresses of the hub's servers, or none if it has only one.
 pub fn cluster_addresses(client: &Client) -> Vec<String> {
-    let mut addresses = client.server_info().servers;
-    // Through a tunnel or NAT, the addresses lead to other programs, which must not get the token. Only
-    // `tls://` would keep it from them.
-    let peer = client.socket_addrs().map(|(_, peer)| peer.to_string());
-    let is_direct = |addr: &String| Some(addr) == peer.as_ref() || *addr == client.addr();
+    let Some((_, peer)) = client.socket_addrs() else {
+        return Vec::new();
+    };
+    reachable_addresses(client.server_info().servers, &client.addr(), peer)
+}
+
+/// Keeps those of a hub's `addresses` that lead to it from this machine, which has reached `peer` by
+/// dialing `dialed`. The others could lead to another program, which must not get the token.
+fn reachable_addresses(mut addresses: Vec<String>, dialed: &str, peer: SocketAddr) -> Vec<String> {
+    let is_local_peer = peer.ip().to_canonical().is_loopback();
+    // A server on this machine may advertise another of its interfaces.
+    let is_peer = |addr: SocketAddr| {
+        let is_own_ip = || UdpSocket::bind((addr.ip(), 0)).is_ok();
+        addr == peer || is_local_peer && addr.port() == peer.port() && is_own_ip()
+    };
+    let is_direct = |addr: &String| addr == dialed || addr.parse().is_ok_and(is_peer);
+    // Through a tunnel or NAT, only a certificate can tell where an address leads.
     if !addresses.iter().any(is_direct) {
         addresses.retain(|addr| addr.starts_with("tls://"));
+    }
+    if !is_local_peer {
+        addresses.retain(|addr| !link::is_loopback(&link::base_url(addr)));
     }
     if addresses.len() < 2 {
         return Vec::new();
@@ -565,6 +580,35 @@ pub fn config_dir() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn login_keeps_only_the_addresses_that_lead_to_its_hub() {
+        for (peer, advertised, expected) in [
+            (
+                "203.0.113.1:7411",
+                "203.0.113.1:7411 203.0.113.2:7411 127.0.0.1:7411",
+                "203.0.113.1:7411 203.0.113.2:7411",
+            ),
+            // A tunnel.
+            ("127.0.0.1:7411", "203.0.113.1:7411 203.0.113.2:7411", ""),
+            ("127.0.0.1:9000", "127.0.0.1:7411 127.0.0.1:7421", ""),
+            (
+                "127.0.0.1:9000",
+                "tls://a:1 tls://b:1",
+                "tls://a:1 tls://b:1",
+            ),
+            // Another address of this machine.
+            (
+                "127.0.0.2:7411",
+                "127.0.0.1:7411 203.0.113.2:7411",
+                "127.0.0.1:7411 203.0.113.2:7411",
+            ),
+        ] {
+            let addresses = advertised.split(' ').map(String::from).collect();
+            let kept = reachable_addresses(addresses, peer, peer.parse().unwrap());
+            assert_eq!(kept.join(" "), expected, "{peer}: {advertised}");
+        }
+    }
 
     #[test]
     fn default_port_is_added_when_missing() {
