@@ -1,7 +1,7 @@
 //! Retries of webhooks, and failures of their targets and of the database.
 
 use crate::fixture::{Fixture, NOTHING, history_texts, summary, text};
-use hubbub_simulation::{DatabaseFault, MINUTE, Receiver, SECOND, World, simulate, wait};
+use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate, wait};
 use hubbub_tests::environment::receiver::Response;
 
 simulate!(
@@ -10,6 +10,7 @@ simulate!(
     backlog_of_a_deleted_route_becomes_dead_letters,
     dropped_messages_are_counted,
     admins_learn_of_a_receiver_that_keeps_refusing,
+    one_refused_message_is_not_reported_at_each_retry,
     message_outlasts_the_restart_of_a_receiver_behind_a_gateway,
     edited_route_keeps_its_backlog_and_what_is_not_named,
     database_outage_stops_routes_but_not_live_delivery,
@@ -161,6 +162,21 @@ fn admins_learn_of_a_receiver_that_keeps_refusing(world: &World) {
     world.advance(10 * MINUTE);
     let sent = f.sent(&phone);
     assert!(sent.len() == 1 && sent[0].contains("404"), "{sent:?}");
+}
+
+fn one_refused_message_is_not_reported_at_each_retry(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let phone = f.contact("root", "phone", "");
+    let hook = f.webhook("ops", "ci", "");
+    f.respond(&hook, Response::Status(403));
+    f.run("publish ops blocked");
+    for _ in 0..3 {
+        world.advance(MINUTE);
+        Receiver.respond_once(&hook.path, Response::OK, "");
+        f.run("publish ops fine");
+        world.fast_forward(HOUR);
+    }
+    assert_eq!(f.sent(&phone), NOTHING);
 }
 
 fn edited_route_keeps_its_backlog_and_what_is_not_named(world: &World) {

@@ -629,6 +629,16 @@ pub fn record_success(sql: &mut dyn HubLock, destinations: &[DestinationId]) -> 
     clear_failed_pages(sql, destinations)
 }
 
+/// Returns `true` if the target of `destination` has accepted a delivery after `time`.
+pub(crate) fn has_worked_since(
+    sql: &mut dyn HubLock,
+    destination: DestinationId,
+    time: Timestamp,
+) -> Result<bool, Error> {
+    let select = "SELECT 1 FROM destination WHERE queue = $1 AND success_ms > $2";
+    sql.exists(select, &[&destination, &time])
+}
+
 /// Ends [`record_failed_page`] for the `destinations` that work, and have caught up with their pages.
 /// A page that waits for a probe's checks is not behind.
 pub(crate) fn clear_failed_pages(

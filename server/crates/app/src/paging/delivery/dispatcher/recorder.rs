@@ -379,10 +379,12 @@ impl<'a> Recorder<'a> {
         // The jobs of a target that refuses all take turns, so each has few attempts.
         let has_had_attempts = is_refused || attempt.attempts >= MIN_ATTEMPTS;
         let is_expired = has_had_attempts && age_ms >= MIN_RETRY_PERIOD_MS;
-        // A target that answers, but keeps refusing, will not mend itself.
+        // A target that answers, but keeps refusing, will not mend itself. If it takes other messages,
+        // this one is reported only as a dead letter.
         let keeps_refusing = matches!(outcome.verdict, Verdict::Retry(_))
             && !outcome.is_outage
-            && age_ms >= MAX_UNREPORTED_REFUSAL_MS;
+            && age_ms >= MAX_UNREPORTED_REFUSAL_MS
+            && !destinations::has_worked_since(self.sql, destination, attempt.created_at)?;
         if (is_refused || keeps_refusing) && !must_arrive {
             self.report_failure_once(&attempt.destination, error)?;
         }
