@@ -38,7 +38,7 @@ pub use outcome::{SendOutcome, Verdict};
 pub use provider::{Provider, Providers};
 pub use proxy::OutboundProxy;
 pub use quota::{QuotaReport, ServiceQuota};
-pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig};
+pub use sender::{Context, SEND_TIMEOUT, Sender, SenderConfig, is_timeout};
 pub use targets::{EMERGENCY_DURATION, PhoneStatus, TOPIC_HEADER, Target, erase_topic_headers};
 
 /// The error for a target or a setting that cannot be used. The message gives an example of a valid

@@ -21,6 +21,12 @@ use std::time::{Duration, Instant};
 /// The longest that [`Sender::send`] blocks.
 pub const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Returns `true` if an attempt that took `latency` has run into [`SEND_TIMEOUT`].
+pub fn is_timeout(latency: Duration) -> bool {
+    // The timeout of a socket may end a little early.
+    latency + Duration::from_secs(1) >= SEND_TIMEOUT
+}
+
 /// Pushover may refuse an address that has more requests open.
 const MAX_PUSHOVER_CONNECTIONS: usize = 2;
 

@@ -20,6 +20,7 @@ simulate!(
     each_database_outage_is_announced_once,
     hanging_database_is_an_outage,
     notice_of_an_outage_is_retried_until_it_is_superseded,
+    notice_of_an_outage_waits_as_long_as_each_target_asks,
     only_an_alert_that_reaches_nobody_makes_the_hub_unhealthy,
     watchdog_is_pinged_only_while_the_hub_can_page,
     watchdog_gets_no_stale_ping_and_its_route_ends_with_the_option,
@@ -374,6 +375,23 @@ fn notice_of_an_outage_is_retried_until_it_is_superseded(world: &World) {
     f.respond(&phone, Response::OK);
     world.advance(3 * MINUTE);
     assert_eq!(titles("root"), ["message The hub can page again"]);
+}
+
+fn notice_of_an_outage_waits_as_long_as_each_target_asks(world: &World) {
+    let mut f = Fixture::with_accounts(world.hub());
+    let [failing, busy] = ["failing", "busy"].map(|path| f.contact("root", path, ""));
+    world.advance(MINUTE);
+    Receiver.take("busy");
+    f.respond(&failing, Response::Status(503));
+    f.respond(&busy, Response::RetryAfter(120));
+    world.set_database_fault(Some(DatabaseFault::Down));
+    Receiver.next("busy");
+    f.respond(&busy, Response::OK);
+    world.advance(110 * SECOND);
+    assert_eq!(titles("busy"), NOTHING);
+    assert!(titles("failing").len() > 2);
+    world.advance(2 * MINUTE);
+    assert_eq!(titles("busy"), ["message The hub cannot page"]);
 }
 
 fn hanging_database_is_an_outage(world: &World) {

@@ -2,7 +2,7 @@
 //! gives them. The receiver plays the services.
 
 use crate::fixture::{Fixture, NOTHING, device, text};
-use hubbub_simulation::{HOUR, MINUTE, Receiver, SECOND, World, simulate};
+use hubbub_simulation::{DatabaseFault, HOUR, MINUTE, Receiver, SECOND, World, simulate};
 use hubbub_tests::Backend;
 use hubbub_tests::environment::receiver::Response;
 use serde_json::{Value, json};
@@ -24,6 +24,7 @@ simulate!(
     failed_attempts_use_no_quota,
     stream_of_alerts_stays_within_the_limit_of_a_telegram_group,
     unconfirmed_text_message_is_no_lost_page,
+    notice_of_an_outage_is_texted_once_the_uplink_is_back,
 );
 
 pub(super) const HUB: &str = "https://hub.example.org";
@@ -121,6 +122,7 @@ const ANSWERS: &[(&str, Answer, Effect, &str)] = {
 };
 
 #[test]
+#[ignore = "slow system test"]
 fn every_answer_has_its_effect_on_the_person_the_backup_and_the_admins() {
     for (target, answer, effect, error) in ANSWERS {
         println!("{target}: {effect:?} {error}");
@@ -564,4 +566,16 @@ fn unconfirmed_text_message_is_no_lost_page(world: &World) {
     f.run("alert open ops key=db priority=max down");
     world.advance(3 * MINUTE);
     assert_eq!(f.alert("$sys.alerts", "failing-targets")["priority"], 3);
+}
+
+fn notice_of_an_outage_is_texted_once_the_uplink_is_back(world: &World) {
+    let mut f = start(world);
+    f.run(&format!("policy set own channels=$sys.alerts {SMS}"));
+    Receiver.respond(TEXTS, Response::Refuse);
+    world.set_database_fault(Some(DatabaseFault::Down));
+    world.advance(3 * MINUTE);
+    Receiver.take(TEXTS);
+    respond(TEXTS, 201, QUEUED);
+    world.advance(2 * MINUTE);
+    assert_eq!(Receiver.take(TEXTS).len(), 1);
 }

@@ -2,19 +2,20 @@
 
 use crate::context::Server;
 use crate::paging::delivery::Destination;
+use crate::paging::delivery::db::destinations::DestinationId;
 use crate::paging::oncall::coverage::Coverage;
 use async_channel::Receiver;
 use futures::{StreamExt, stream};
 use hubbub_broker::DeliveryScope;
 use hubbub_net::rt;
-use hubbub_notify::{OutboundKind, OutboundMessage, Verdict};
+use hubbub_notify::{OutboundKind, OutboundMessage, Verdict, is_timeout};
 use hubbub_shared::clock;
 use hubbub_shared::message::ItemBuf;
 use hubbub_shared::names::{HUB_ALERTS, HUB_SENDER};
 use std::future::ready;
 use std::iter::repeat_n;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The number of threads that send a notice.
 const NOTICE_CONCURRENCY: usize = 8;
@@ -38,21 +39,20 @@ pub(super) async fn send_notices(server: Arc<Server>, notices: Receiver<ItemBuf<
         let mut failed = attempt(&server, &notice, recipients(&server)).await;
         let delays_s = FIRST_DELAYS_S.into_iter().chain(repeat_n(60, 24 * 60));
         for (retry, delay_s) in delays_s.enumerate() {
-            // A call or a text message that has timed out may have been sent, and costs money.
-            failed.retain(|(destination, _)| {
-                retry < FIRST_DELAYS_S.len() || !destination.target.is_paid()
-            });
-            let Some(pause) = failed.iter().map(|(_, pause)| *pause).min() else {
+            failed.retain(|failure| retry < FIRST_DELAYS_S.len() || !failure.may_have_cost);
+            let Some(earliest) = failed.iter().map(|failure| failure.not_before).min() else {
                 break;
             };
-            let retry_at = clock::now() + pause.max(Duration::from_secs(delay_s));
+            let retry_at = earliest.max(clock::now() + Duration::from_secs(delay_s));
             next = rt::timeout_at(retry_at, notices.recv()).await;
             if next.is_some() {
                 break;
             }
+            let due =
+                Vec::from_iter(failed.extract_if(.., |failure| failure.not_before <= retry_at));
             let mut remaining = recipients(&server);
-            remaining.retain(|current| failed.iter().any(|(earlier, _)| earlier.id == current.id));
-            failed = attempt(&server, &notice, remaining).await;
+            remaining.retain(|current| due.iter().any(|failure| failure.destination == current.id));
+            failed.extend(attempt(&server, &notice, remaining).await);
         }
     }
 }
@@ -86,14 +86,23 @@ fn recipients(server: &Server) -> Vec<Arc<Destination>> {
     destinations.cloned().collect()
 }
 
-/// Sends a notice once to each of the `destinations`. Returns those whose failure may be temporary,
-/// each with the pause that it has asked for.
+/// A failure to send a notice that may be temporary.
+struct Failure {
+    destination: DestinationId,
+    /// The end of the pause that the target has asked for.
+    not_before: Instant,
+    /// Whether a call or a text message has timed out, and so may have been sent and billed.
+    may_have_cost: bool,
+}
+
+/// Sends a notice once to each of the `destinations`.
 async fn attempt(
     server: &Server,
     notice: &OutboundMessage,
     destinations: Vec<Arc<Destination>>,
-) -> Vec<(Arc<Destination>, Duration)> {
+) -> Vec<Failure> {
     let send = |destination: Arc<Destination>| async move {
+        let started = clock::now();
         let scope = DeliveryScope::Transient;
         let sent = server.send_notification(destination.clone(), notice.clone(), scope);
         let outcome = sent.await;
@@ -101,7 +110,11 @@ async fn attempt(
             log::warn!(destination = destination.id; "cannot send a notice: {}", outcome.response);
         }
         match outcome.verdict {
-            Verdict::Retry(pause) => Some((destination, pause.unwrap_or_default())),
+            Verdict::Retry(pause) => Some(Failure {
+                destination: destination.id,
+                not_before: clock::now() + pause.unwrap_or_default(),
+                may_have_cost: destination.target.is_paid() && is_timeout(clock::since(started)),
+            }),
             _ => None,
         }
     };

@@ -25,7 +25,7 @@ use hubbub_auth::records::Role;
 use hubbub_broker::quota::Tenant;
 use hubbub_broker::{DeliveryScope, Now};
 use hubbub_net::rt;
-use hubbub_notify::{SEND_TIMEOUT, SendOutcome, Verdict};
+use hubbub_notify::{SendOutcome, Verdict, is_timeout};
 use hubbub_shared::clock;
 use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_shared::protocol::limits::MAX_PERSON_BACKLOG_BYTES;
@@ -321,8 +321,7 @@ impl Dispatcher {
         outcome: SendOutcome,
         latency: Duration,
     ) {
-        // The timeout of a socket may end a little early.
-        attempt.has_timed_out = latency + Duration::from_secs(1) >= SEND_TIMEOUT;
+        attempt.has_timed_out = is_timeout(latency);
         let destination = &attempt.destination;
         let should_pause = outcome.verdict.pause().is_some() || outcome.verdict == Verdict::Gone;
         self.scheduler
