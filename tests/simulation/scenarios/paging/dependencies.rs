@@ -97,9 +97,9 @@ fn cause_pages_once_and_names_its_dependents(world: &World) {
 }
 
 fn dependent_that_still_fails_pages_after_its_time(world: &World) {
-    let (mut f, hook) = network(world, "", "every=1h");
+    let (mut f, hook) = network(world, "", "every=15m");
     respond(&["router", "a", "b"], Response::Refuse);
-    world.advance(70 * MINUTE);
+    world.advance(19 * MINUTE);
     assert_eq!(events(&f, &hook), ["alert.opened router"]);
 
     // Neither is due for a check, so their last ones must not decide.
@@ -222,8 +222,8 @@ fn flaky_cause_cannot_hide_a_dead_dependent(world: &World) {
 }
 
 fn link_that_returns_during_a_check_pages_nobody(world: &World) {
-    let (f, hook) = network(world, "every=10s for=1h", "every=1h for=0s");
-    world.advance(HOUR - 45 * SECOND);
+    let (f, hook) = network(world, "every=10s for=1h", "every=10m for=0s");
+    world.advance(10 * MINUTE - 45 * SECOND);
     Receiver.respond("router", Response::Refuse);
     Receiver.respond_once("a", Response::Hold, "");
     Receiver.take("a");

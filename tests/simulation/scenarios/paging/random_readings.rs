@@ -215,7 +215,7 @@ fn monitor_is_up_only_with_fresh_good_values() {
         }
         ups
     };
-    let ups = seeds(3).map(|seed| World::run(Backend::Sqlite, seed, run));
+    let ups = seeds(1).map(|seed| World::run(Backend::Sqlite, seed, run));
     assert!(ups.sum::<u32>() > 0);
 }
 

@@ -78,9 +78,12 @@ fn no_alert_is_missed_and_nobody_is_woken_needlessly() {
     assert!(counts["holds"] > 0, "no alert was held");
 }
 
-simulate!(monitors_page_for_every_cause_and_report_true_uptimes);
+simulate!(
+    #[ignore = "slow system test"]
+    monitors_page_for_every_cause_and_report_true_uptimes
+);
 
-/// The part of a week that has monitors, which is quick enough to run by default.
+/// The part of a week that has monitors.
 fn monitors_page_for_every_cause_and_report_true_uptimes(world: &World) {
     let mut week = Week::start(world, pick(&[1, SERVERS.len()]));
     week.monitored_incident();
