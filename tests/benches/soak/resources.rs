@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 /// The data that the hub retains for longer than a run, whatever its options, and why. Its growth
 /// is reported but is not a failure. On SQLite, the small tables still count toward the database's size.
-const LONG_RETENTION: [(&str, &str); 11] = [
+const LONG_RETENTION: [(&str, &str); 13] = [
     (
         "database: channel and feed indexes",
         "they cover retained rows, and are rebuilt when they have grown by half",
@@ -33,6 +33,8 @@ const LONG_RETENTION: [(&str, &str); 11] = [
     ),
     ("rows: channel_counter", "one row per channel and server"),
     ("rows: feed_tombstone", "logs the last 10,000 changes"),
+    ("rows: monitor_change", "uptimes cover 90 days"),
+    ("rows: past_silence", "uptimes cover 90 days"),
 ];
 
 /// The kinds of channels, whose rows are counted separately because their lifetimes differ.

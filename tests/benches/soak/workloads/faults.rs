@@ -7,6 +7,7 @@ use crate::rig::STEADY;
 use crate::worker::{Role, Worker};
 use hubbub_tests::environment::receiver::{Receiver, Response};
 use hubbub_tests::{Client, Encoding};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,13 +43,20 @@ const SITE: Fault = Fault {
 
 impl Fault {
     /// Returns `true` if the monitor should be failing now. Starts a new fault after a recovery.
-    fn advance(&self, worker: &mut Worker) -> bool {
+    ///
+    /// A fault that soon returns must stay away ever longer before its alert resolves, so the
+    /// commands in `reset` first make the hub forget the previous one.
+    fn advance(&self, worker: &mut Worker, tokens: &Tokens, reset: &[&str]) -> bool {
         // The hub retains the last 1,000 alerts of an admin's probes, which no hour can fill. At
         // this rate, they are within the noise that the tables of alerts are allowed.
         const AVERAGE_HEALTHY_STEPS: u32 = 15;
 
         let is_healthy = pending(worker, self.recovery).is_none();
         if is_healthy && worker.run.is_loading() && worker.rng.u32(..AVERAGE_HEALTHY_STEPS) == 0 {
+            let mut admin = log_in(worker.run.addrs[STEADY].client, &tokens.admin);
+            for command in reset {
+                admin.call(command).ok();
+            }
             let id = worker.ledger().begin(&[self.page, self.recovery], None);
             worker.ledger().acknowledge(id, self.channel);
         }
@@ -62,15 +70,14 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
     let policy = format!("policy set faults channels=freezers.>,sites.> {pages}");
     operator.call(&policy).ok();
     // Ann's resolved alerts soon reach their limit, so those of her monitor add no rows.
-    let mut ann = Client::connect(spawner.run.addrs[STEADY].client, Encoding::Json);
-    ann.call(&format!("login {}", spawner.tokens.ann)).ok();
+    let mut ann = log_in(spawner.run.addrs[STEADY].client, &spawner.tokens.ann);
     ann.call(r#"monitor add freezers.* every=2m expect="temp < -15""#)
         .ok();
+    // Only a device that has reported can be forgotten.
+    ann.call(&format!("publish {} {COLD}", SENSOR.channel)).ok();
     let sites = (0..HEALTHY_SITES).map(|n| n.to_string());
     for name in sites.chain([FAILING.to_owned()]) {
-        let url = receiver.url(&name);
-        let probe = format!("monitor add sites.{name} probe={url} every=10s for=10s");
-        operator.call(&probe).ok();
+        operator.call(&add_probe(&receiver, &name)).ok();
     }
 
     // The sensors and sites must outlast the load, or the last fault could not end.
@@ -80,12 +87,24 @@ pub(super) fn start(spawner: &mut Spawner<'_>, operator: &mut Client) {
     });
     let site = receiver.clone();
     let mut expected_checks = [None; HEALTHY_SITES];
-    spawner.spawn("faults: sites", Role::Consumer, move |worker, _| {
-        serve_sites(worker, &site, &mut expected_checks);
+    spawner.spawn("faults: sites", Role::Consumer, move |worker, tokens| {
+        serve_sites(worker, tokens, &site, &mut expected_checks);
     });
     spawner.spawn("faults: pages", Role::Consumer, move |worker, _| {
         receive_pages(worker, &receiver);
     });
+}
+
+fn log_in(addr: SocketAddr, token: &str) -> Client {
+    let mut client = Client::connect(addr, Encoding::Json);
+    client.call(&format!("login {token}")).ok();
+    client
+}
+
+/// Returns the command that adds the probe of a site.
+fn add_probe(receiver: &Receiver, site: &str) -> String {
+    let url = receiver.url(site);
+    format!("monitor add sites.{site} probe={url} every=10s for=10s")
 }
 
 /// Returns the ID of the operation that has yet to keep `promise`, if there is one.
@@ -97,8 +116,10 @@ fn pending(worker: &Worker, promise: Promise) -> Option<u64> {
 /// Publishes a reading of the failing sensor and of a healthy one, about once a second.
 fn send_readings(worker: &mut Worker, tokens: &Tokens, next_sensor: &mut usize) {
     let mut client = connect_clean(worker, &tokens.ann);
+    let forget = format!("monitor forget {}", SENSOR.channel);
     while worker.pause(1_000) {
-        let reading = if SENSOR.advance(worker) { WARM } else { COLD };
+        let is_failing = SENSOR.advance(worker, tokens, &[&forget]);
+        let reading = if is_failing { WARM } else { COLD };
         check(client.publish(&format!("freezers/{FAILING}"), reading, false));
         check(client.publish(&format!("freezers/{next_sensor}"), COLD, false));
         *next_sensor = (*next_sensor + 1) % HEALTHY_SENSORS;
@@ -107,8 +128,14 @@ fn send_readings(worker: &mut Worker, tokens: &Tokens, next_sensor: &mut usize) 
 }
 
 /// Sets the response of the failing site, and expects another check of each healthy one.
-fn serve_sites(worker: &mut Worker, receiver: &Receiver, expected_checks: &mut [Option<u64>]) {
-    let response = if SITE.advance(worker) {
+fn serve_sites(
+    worker: &mut Worker,
+    tokens: &Tokens,
+    receiver: &Receiver,
+    expected_checks: &mut [Option<u64>],
+) {
+    let delete = format!("monitor delete {}", SITE.channel);
+    let response = if SITE.advance(worker, tokens, &[&delete, &add_probe(receiver, FAILING)]) {
         Response::Status(503)
     } else {
         Response::OK
