@@ -605,7 +605,8 @@ mod tests {
             ),
         ] {
             let addresses = advertised.split(' ').map(String::from).collect();
-            let kept = reachable_addresses(addresses, peer, peer.parse().unwrap());
+            let socket_addr = peer.parse().expect("the address is valid");
+            let kept = reachable_addresses(addresses, peer, socket_addr);
             assert_eq!(kept.join(" "), expected, "{peer}: {advertised}");
         }
     }
